@@ -1,6 +1,6 @@
 //! Caches of the objects that reconciliations read, kept up to date by watches.
 //!
-//! They wake the controllers, and respond to the reads of a dry run. Secrets are
+//! They wake the controllers, and respond to the reads of a cached pass. Secrets are
 //! not cached, because the operator may not list them.
 
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
-//! The signal with which a client ends a dry run.
+//! The signal with which a client ends a cached pass.
 
 use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-/// Cancels a dry run.
+/// Cancels a cached pass.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Canceller(Arc<Notify>);
 

@@ -23,17 +23,17 @@ use crate::nodes::Nodes;
 use crate::session::Session;
 use crate::telemetry::Telemetry;
 
-/// What a reconciliation works with. A dry run has a context of its own.
+/// What a reconciliation works with. A cached pass has a context of its own.
 pub struct Context {
     pub(crate) client: Client,
     pub(crate) recorder: Recorder,
-    pub(crate) dry_run: Option<DryRun>,
+    pub(crate) cached_pass: Option<CachedPass>,
     pub(crate) shared: Arc<Shared>,
 }
 
-/// The state of a dry run.
+/// The state of a cached pass.
 #[derive(Debug)]
-pub(crate) struct DryRun {
+pub(crate) struct CachedPass {
     /// The connections and the login of the previous reconciliation.
     pub(crate) session: Session,
     pub(crate) canceller: Canceller,
@@ -49,7 +49,7 @@ impl Deref for Context {
 
 /// State shared by all reconciliations.
 pub struct Shared {
-    /// Reaches the API server even in a dry run. Use [`Context::client`] instead.
+    /// Reaches the API server even in a cached pass. Use [`Context::client`] instead.
     pub(crate) live_client: Client,
     /// Caches of the namespaced objects.
     pub caches: Arc<Caches>,
@@ -108,10 +108,10 @@ impl Context {
         })
     }
 
-    /// Cancels a dry run, so that the code after this call only sees what was read live.
+    /// Cancels a cached pass, so that the code after this call only sees what was read live.
     pub(crate) async fn require_live(&self) {
-        if let Some(dry_run) = &self.dry_run {
-            dry_run.canceller.cancel::<()>().await;
+        if let Some(cached_pass) = &self.cached_pass {
+            cached_pass.canceller.cancel::<()>().await;
         }
     }
 

@@ -174,7 +174,7 @@ pub async fn make_context(
     Ok(Context {
         recorder: Recorder::new(client.clone(), reporter),
         client,
-        dry_run: None,
+        cached_pass: None,
         shared: Arc::new(shared),
     })
 }

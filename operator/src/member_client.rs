@@ -206,9 +206,9 @@ impl MemberClient {
     }
 
     /// Returns a client without a token that shares this connection, and cannot change anything.
-    pub(crate) fn for_dry_run(&self, canceller: &Canceller) -> Self {
+    pub(crate) fn for_cached_pass(&self, canceller: &Canceller) -> Self {
         Self {
-            channel: self.channel.for_dry_run(canceller),
+            channel: self.channel.for_cached_pass(canceller),
             target: self.target,
             created_at: self.created_at,
             token: None,

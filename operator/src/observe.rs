@@ -52,7 +52,7 @@ pub(crate) struct ClusterView {
     /// A client for each member that has an IP address, by member name. The clients carry a token
     /// if auth is enabled.
     pub(crate) clients: BTreeMap<String, MemberClient>,
-    /// What the next dry run can reuse.
+    /// What the next cached pass can reuse.
     pub(crate) session: Session,
     pub(crate) passwords: Passwords,
     /// StatefulSets without an owner reference, which would not be garbage-collected with the

@@ -20,9 +20,9 @@ use metastore_operator_resources::{Cluster, has_pod_monitor};
 
 use crate::apply::{Applier, Progress};
 use crate::assignment;
+use crate::cached_pass::reconcile_if_needed;
 use crate::context::Context;
 use crate::controller::{Aborted, STANDBY_INTERVAL, contain};
-use crate::dry_run::reconcile_if_needed;
 use crate::events::publish;
 use crate::kubernetes::{
     format_error_chain, is_denied, is_rejection, uid_of, write_status, write_status_if_unchanged,
@@ -47,7 +47,7 @@ pub async fn reconcile(object: &MetaStoreCluster, context: &Context) -> anyhow::
     context.telemetry.expect_reconciles(&name);
 
     let started = std::time::Instant::now();
-    // A cluster that was busy probably still is, and a dry run would only delay its next step.
+    // A cluster that was busy probably still is, and a cached pass would only delay its next step.
     let session = context.idle_sessions.lock().remove(&name);
     let outcome = match session {
         Some(session) => contain(reconcile_if_needed(
@@ -309,15 +309,16 @@ async fn act_and_report(
     Err(error.context(format!("{:?}", decision.action)))
 }
 
-/// Counters are the only thing that a dry run writes. Otherwise every cluster with a client would
-/// be read live once a minute. The write fails if the cached cluster is stale.
+/// Counters are the only thing that a cached pass writes. Otherwise every cluster with a client
+/// would be read live once a minute. The write fails if the cached cluster is stale.
 async fn write_cluster_status(
     context: &Context,
     object: &MetaStoreCluster,
     status: &ClusterStatus,
     change: StatusChange,
 ) -> kube::Result<()> {
-    let (client, version) = if context.dry_run.is_some() && change == StatusChange::CountersOnly {
+    let (client, version) = if context.cached_pass.is_some() && change == StatusChange::CountersOnly
+    {
         (&context.live_client, object.resource_version())
     } else {
         (&context.client, None)

@@ -22,9 +22,9 @@ use metastore_operator_core::{
 };
 use metastore_operator_resources::{annotate, string_map};
 
+use crate::cached_pass::reconcile_if_needed;
 use crate::context::Context;
 use crate::controller;
-use crate::dry_run::reconcile_if_needed;
 use crate::kubernetes::{
     apply, format_error_chain, ignore_not_found, list_decodable, list_with_undecodable,
     merge_annotations, scoped_api, uid_of, write_status,

@@ -7,8 +7,8 @@ use metastore_operator_core::{LoginState, Observation};
 
 use crate::member_client::{MemberClient, fingerprint};
 
-/// The connections to a cluster's members, and the operator's login. Only dry runs reuse them, so
-/// no action rests on an old connection or on a password that was once right.
+/// The connections to a cluster's members, and the operator's login. Only cached passes reuse them,
+/// so no action rests on an old connection or on a password that was once right.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Session {
     /// The clients of the members that responded, by name.

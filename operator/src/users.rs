@@ -22,9 +22,9 @@ use metastore_operator_core::{
 use metastore_operator_resources::Cluster;
 
 use crate::apply::Applier;
+use crate::cached_pass::reconcile_if_needed;
 use crate::context::Context;
 use crate::controller;
-use crate::dry_run::reconcile_if_needed;
 use crate::kubernetes::{
     format_error_chain, list_with_undecodable, scoped_api, uid_of, write_status,
 };

@@ -1,4 +1,4 @@
-//! The connection to a member, which lets a dry run change nothing.
+//! The connection to a member, which lets a cached pass change nothing.
 
 use std::task::{Context, Poll};
 
@@ -10,7 +10,7 @@ use tower::Service;
 
 use crate::canceller::Canceller;
 
-/// The methods that a dry run may call. `Alarm` can also disarm, but only an action does that.
+/// The methods that a cached pass may call. `Alarm` can also disarm, but only an action does that.
 const READS: [&str; 9] = [
     "Alarm",
     "AuthStatus",
@@ -26,21 +26,21 @@ const READS: [&str; 9] = [
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
     channel: Channel,
-    dry_run: Option<Canceller>,
+    cached_pass: Option<Canceller>,
 }
 
 impl Connection {
     pub(super) fn new(channel: Channel) -> Self {
         Self {
             channel,
-            dry_run: None,
+            cached_pass: None,
         }
     }
 
-    pub(super) fn for_dry_run(&self, canceller: &Canceller) -> Self {
+    pub(super) fn for_cached_pass(&self, canceller: &Canceller) -> Self {
         Self {
             channel: self.channel.clone(),
-            dry_run: Some(canceller.clone()),
+            cached_pass: Some(canceller.clone()),
         }
     }
 }
@@ -58,7 +58,7 @@ impl Service<Request<Body>> for Connection {
         let method = request.uri().path().rsplit('/').next();
         let is_read = method.is_some_and(|method| READS.contains(&method));
 
-        match self.dry_run.clone() {
+        match self.cached_pass.clone() {
             Some(canceller) if !is_read => async move { canceller.cancel().await }.boxed(),
             _ => self.channel.call(request).boxed(),
         }

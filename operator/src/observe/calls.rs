@@ -45,14 +45,14 @@ pub(crate) fn member_clients(
             let host = cluster.host(&member.name);
             let connect = || MemberClient::new(&url, &host, tls).ok();
 
-            let client = match &context.dry_run {
+            let client = match &context.cached_pass {
                 None => connect()?,
-                Some(dry_run) => {
-                    let kept = dry_run.session.clients.get(&member.name);
+                Some(cached_pass) => {
+                    let kept = cached_pass.session.clients.get(&member.name);
                     let kept = kept.filter(|client| client.connects_to(&url, &host, tls));
                     kept.cloned()
                         .or_else(connect)?
-                        .for_dry_run(&dry_run.canceller)
+                        .for_cached_pass(&cached_pass.canceller)
                 }
             };
             Some((member.name.clone(), client))
@@ -66,17 +66,17 @@ pub(crate) fn serves_tls(member: &str, config_maps: &BTreeMap<String, ConfigMap>
     serves_client_tls(file)
 }
 
-/// Like [`log_in`], but a dry run keeps the token of its session for as long as that is valid.
+/// Like [`log_in`], but a cached pass keeps the token of its session for as long as that is valid.
 pub(crate) async fn resume_or_log_in(
     context: &Context,
     cluster: &Cluster<'_>,
     passwords: &Passwords,
     clients: &mut BTreeMap<String, MemberClient>,
 ) -> (Option<bool>, LoginState) {
-    if let Some(dry_run) = &context.dry_run
-        && let Some((known_passwords, token)) = &dry_run.session.login
+    if let Some(cached_pass) = &context.cached_pass
+        && let Some((known_passwords, token)) = &cached_pass.session.login
         && *known_passwords == fingerprint(passwords)
-        && let Some(client) = dry_run
+        && let Some(client) = cached_pass
             .session
             .clients
             .keys()

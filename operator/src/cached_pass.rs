@@ -1,9 +1,9 @@
-//! Dry runs, which find out from the caches that a reconciliation has nothing to do.
+//! Cached passes, which find out from the caches that a reconciliation has nothing to do.
 //!
-//! A dry run is the ordinary reconciliation with other clients. They read from the
-//! [caches](crate::cache), and cannot write: the first attempt cancels the dry run, and the
+//! A cached pass is the ordinary reconciliation with other clients. They read from the
+//! [caches](crate::cache), and cannot write: the first attempt cancels the cached pass, and the
 //! reconciliation starts again with live reads. So no action rests on a cache, whatever code takes
-//! it. See docs/decisions/2027-01-01-dry-runs-on-caches.md.
+//! it. See docs/decisions/2027-01-01-cached-passes.md.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use parking_lot::Mutex;
 use tracing::Instrument;
 
 use crate::canceller::Canceller;
-use crate::context::{Context, DryRun, Shared};
+use crate::context::{CachedPass, Context, Shared};
 use crate::controller::Reconcile;
 use crate::session::Session;
 
-/// Reconciles an object that belongs to `cluster` in a dry run, and again with live reads if the
-/// dry run fails or finds something to do.
+/// Reconciles an object that belongs to `cluster` in a cached pass, and again with live reads if
+/// the cached pass fails or finds something to do.
 pub(crate) async fn reconcile_if_needed<K>(
     object: &K,
     context: &Context,
@@ -40,19 +40,20 @@ pub(crate) async fn reconcile_if_needed<K>(
     });
     let service = tower::service_fn(move |request| reader.clone().handle(request));
     let client = Client::new(service, context.client.default_namespace());
-    let dry_context = Context {
+    let cached_context = Context {
         recorder: Recorder::new(client.clone(), names::FIELD_MANAGER.into()),
         client,
-        dry_run: Some(DryRun {
+        cached_pass: Some(CachedPass {
             session,
             canceller: canceller.clone(),
         }),
         shared: context.shared.clone(),
     };
 
-    let dry_run = reconcile(object, &dry_context).instrument(tracing::info_span!("dry_run"));
+    let cached_pass =
+        reconcile(object, &cached_context).instrument(tracing::info_span!("cached_pass"));
     let requeue = tokio::select! {
-        outcome = dry_run => outcome.ok(),
+        outcome = cached_pass => outcome.ok(),
         () = canceller.cancelled() => None,
     };
     match requeue {
@@ -61,7 +62,7 @@ pub(crate) async fn reconcile_if_needed<K>(
     }
 }
 
-/// Handles the Kubernetes API requests of one dry run.
+/// Handles the Kubernetes API requests of one cached pass.
 struct Reader {
     shared: Arc<Shared>,
     cluster: String,
