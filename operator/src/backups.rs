@@ -19,8 +19,8 @@ use metastore_operator_api::{
 };
 use metastore_operator_core::{
     BackupAction, BackupObservation, BackupOrigin, BackupSource, BackupUnavailable, JobPurpose,
-    JobState, awaited_job, decide_backup, pending_task_status, recreated_backup_status,
-    restore_settings, serialize_backup_outcome, status_after_rejected_job,
+    JobState, MemberObservation, awaited_job, decide_backup, pending_task_status,
+    recreated_backup_status, restore_settings, serialize_backup_outcome, status_after_rejected_job,
 };
 use metastore_operator_resources::{Cluster, JobBuilder, JobOwner, string_map, to_json};
 
@@ -132,13 +132,8 @@ pub async fn reconcile_backup_once(
     let now = Timestamp::now();
     let BackupView {
         observation: observed,
-        awaited_purpose,
-        store,
-        cluster,
-        spec,
-        uses_tls,
+        job_inputs,
     } = observe_backup(backup, context, now).await?;
-    let cluster = cluster.as_ref().zip(spec.as_ref());
     let api: Api<MetaStoreBackup> = context.api(&observed.namespace);
 
     let mut decision = decide_backup(&backup.spec, &observed, now);
@@ -155,21 +150,19 @@ pub async fn reconcile_backup_once(
             artifact,
             member,
         } => {
-            let origin = spec.as_ref().map(|spec| BackupOrigin {
-                schedule: backup.labels().get(names::SCHEDULE_LABEL).cloned(),
-                settings: restore_settings(spec),
-            });
             let start = async {
-                let store = store.map_err(|error| error.to_string())?;
+                // `decide_backup` only starts a Job that `awaited_job` has named.
+                let inputs = job_inputs.as_ref().ok_or("the backup needs no Job")?;
+                let store = inputs.store.clone().map_err(|error| error.to_string())?;
                 let source = RestoreSource::from_artifact(store, artifact);
                 let job = build_job(
                     context,
+                    backup,
                     &observed,
                     *purpose,
                     &source,
-                    cluster.zip(origin),
+                    inputs.cluster.as_ref(),
                     member,
-                    uses_tls,
                 );
                 apply(&context.client, &job)
                     .await
@@ -201,8 +194,8 @@ pub async fn reconcile_backup_once(
         write_status(&api, &observed.name, &decision.status).await?;
     }
     let is_finished = matches!(observed.job, JobState::Succeeded(_) | JobState::Failed(_));
-    if is_finished && let Some(purpose) = awaited_purpose {
-        let job = job_name(&observed.name, purpose);
+    if is_finished && let Some(inputs) = &job_inputs {
+        let job = job_name(&observed.name, inputs.purpose);
         delete_lingering_job(&context.client, &observed.namespace, &job).await?;
     }
     Ok(requeue_after.map_or_else(Requeue::await_change, Requeue::requeue))
@@ -211,15 +204,72 @@ pub async fn reconcile_backup_once(
 /// The observed state of a backup, with the objects needed to start its Job.
 struct BackupView {
     observation: BackupObservation,
-    /// The purpose of the Job that the next step depends on. Without one, neither the store nor the
-    /// cluster is read.
-    awaited_purpose: Option<JobPurpose>,
+    /// `None` if the next step depends on no Job. Neither the store nor the cluster is read then.
+    job_inputs: Option<JobInputs>,
+}
+
+/// What is needed to start the Job that the next step of a backup depends on.
+struct JobInputs {
+    purpose: JobPurpose,
     store: Result<BackupStore, BackupUnavailable>,
-    cluster: Option<MetaStoreCluster>,
-    /// The cluster's spec: the effective one if the Job has yet to be started.
-    spec: Option<ClusterSpec>,
-    /// Whether a Job that has yet to be started should use TLS.
-    uses_tls: bool,
+    /// `None` if the cluster does not exist.
+    cluster: Option<SourceCluster>,
+}
+
+/// The cluster that a backup is taken from.
+struct SourceCluster {
+    object: MetaStoreCluster,
+    /// The effective spec if the Job has yet to be started, and otherwise the object's spec.
+    spec: ClusterSpec,
+    /// Only observed if the Job has yet to be started.
+    members: Vec<MemberObservation>,
+}
+
+impl SourceCluster {
+    async fn observe(
+        context: &Context,
+        object: MetaStoreCluster,
+        job: &JobState,
+    ) -> anyhow::Result<Self> {
+        if *job != JobState::Missing {
+            return Ok(Self {
+                spec: object.spec.clone(),
+                object,
+                members: Vec::new(),
+            });
+        }
+
+        // Use the spec that the operator actually applies, since the latest spec may have been
+        // rejected or rolled back.
+        let (effective, view) = observe_cluster(context, &object, Timestamp::now()).await?;
+        Ok(Self {
+            object,
+            spec: effective.spec,
+            members: view.observation.members,
+        })
+    }
+
+    /// Returns the cluster in the form that the builders of Kubernetes objects take.
+    fn builder_input<'a>(&'a self, context: &'a Context, namespace: &'a str) -> Cluster<'a> {
+        let metadata = &self.object.metadata;
+        Cluster {
+            name: metadata.name.as_deref().unwrap_or_default(),
+            namespace,
+            uid: metadata.uid.as_deref().unwrap_or_default(),
+            spec: &self.spec,
+            smallest_volume_bytes: None,
+            good_template: None,
+            history_store: None,
+            platform: &context.platform,
+        }
+    }
+
+    /// Whether a Job must connect to this member with TLS. While TLS is being enabled, the spec is
+    /// ahead of the members.
+    fn uses_tls(&self, member: &str) -> bool {
+        let member = self.members.iter().find(|it| it.name == member);
+        self.spec.tls.client.mode.is_encrypted() && !member.is_some_and(|member| member.lacks_tls)
+    }
 }
 
 async fn observe_backup(
@@ -229,7 +279,6 @@ async fn observe_backup(
 ) -> anyhow::Result<BackupView> {
     let name = backup.name_any();
     let namespace = backup.namespace().unwrap_or_default();
-    let clusters: Api<MetaStoreCluster> = context.api(&namespace);
 
     let outcome = backup.annotations().get(names::OUTCOME_ANNOTATION);
     let status_from_annotation =
@@ -244,81 +293,72 @@ async fn observe_backup(
         .unwrap_or_default();
     let is_expired = backup.is_expired();
 
-    let awaited_purpose = awaited_job(&status, is_expired, now);
-    let store_name = &backup.spec.store_ref.name;
-    let (cluster, store) = match awaited_purpose {
-        Some(_) => (
-            clusters.get_opt(&backup.spec.cluster_ref.name).await?,
-            context.backup_store(&namespace, store_name).await?,
-        ),
-        None => (
-            None,
-            Err(BackupUnavailable::StoreNotFound(store_name.clone())),
-        ),
-    };
-    let uid = uid_of(backup);
-    let job = match awaited_purpose {
-        Some(purpose) => {
-            let job = job_name(&name, purpose);
-            job_state(&context.client, &namespace, &job, &uid, purpose).await?
-        }
-        None => JobState::Missing,
-    };
-    let mut members = Vec::new();
-    let spec = match (&cluster, &job) {
-        // Use the spec that the operator actually applies, since the latest spec may have been
-        // rejected or rolled back.
-        (Some(object), JobState::Missing) => {
-            let (effective, view) = observe_cluster(context, object, Timestamp::now()).await?;
-            members = view.observation.members;
-            Some(effective.spec)
-        }
-        (cluster, _) => cluster.as_ref().map(|object| object.spec.clone()),
-    };
-
-    let cluster_and_spec = cluster.as_ref().zip(spec.as_ref());
-    let source = store
-        .as_ref()
-        .map_err(|error| (error.reason(), error.to_string()));
-    let observation = BackupObservation {
-        generation: backup.metadata.generation.unwrap_or(0),
-        is_expired,
-        artifact_suffix: store.as_ref().map_or("", BackupStore::artifact_suffix),
-        source: source
-            .and_then(|_| select_source_member(&backup.spec.cluster_ref.name, cluster_and_spec)),
-        job,
-        status,
+    let mut observation = BackupObservation {
         name,
         namespace,
-        uid,
+        uid: uid_of(backup),
+        generation: backup.metadata.generation.unwrap_or(0),
+        status,
+        is_expired,
+        artifact_suffix: "",
+        source: Err((reasons::UNKNOWN, "the cluster has not been read".to_owned())),
+        job: JobState::Missing,
     };
-
-    // While TLS is being enabled, the spec is ahead of the members.
-    let source = observation.source.as_ref().ok();
-    let member = source.and_then(|source| members.iter().find(|it| it.name == source.member));
-    let uses_tls = spec
-        .as_ref()
-        .is_some_and(|spec| spec.tls.client.mode.is_encrypted())
-        && !member.is_some_and(|member| member.lacks_tls);
+    let job_inputs = match awaited_job(&observation.status, is_expired, now) {
+        Some(purpose) => Some(observe_job(backup, context, purpose, &mut observation).await?),
+        None => None,
+    };
     Ok(BackupView {
         observation,
-        awaited_purpose,
-        store,
-        cluster,
-        spec,
-        uses_tls,
+        job_inputs,
     })
 }
 
-/// `cluster` is `None` if the cluster has been deleted, which only the backup Job itself needs.
+/// Reads the cluster, the store and the Job with this purpose, and completes `observed` with them.
+async fn observe_job(
+    backup: &MetaStoreBackup,
+    context: &Context,
+    purpose: JobPurpose,
+    observed: &mut BackupObservation,
+) -> anyhow::Result<JobInputs> {
+    let namespace = &observed.namespace;
+    let cluster_name = &backup.spec.cluster_ref.name;
+    let store_name = &backup.spec.store_ref.name;
+
+    let clusters: Api<MetaStoreCluster> = context.api(namespace);
+    let object = clusters.get_opt(cluster_name).await?;
+    let store = context.backup_store(namespace, store_name).await?;
+    let job = job_name(&observed.name, purpose);
+    observed.job = job_state(&context.client, namespace, &job, &observed.uid, purpose).await?;
+    let cluster = match object {
+        Some(object) => Some(SourceCluster::observe(context, object, &observed.job).await?),
+        None => None,
+    };
+
+    match &store {
+        Ok(store) => {
+            observed.artifact_suffix = store.artifact_suffix();
+            observed.source = select_source_member(cluster_name, cluster.as_ref());
+        }
+        Err(error) => observed.source = Err((error.reason(), error.to_string())),
+    }
+    Ok(JobInputs {
+        purpose,
+        store,
+        cluster,
+    })
+}
+
+/// Builds a Job for a backup. `cluster` is `None` if the cluster has been deleted. The Jobs that
+/// verify, check or delete an artifact then use the Pod settings in the backup's status.
 fn build_job(
     context: &Context,
+    backup: &MetaStoreBackup,
     observed: &BackupObservation,
     purpose: JobPurpose,
     source: &RestoreSource,
-    cluster: Option<((&MetaStoreCluster, &ClusterSpec), BackupOrigin)>,
+    cluster: Option<&SourceCluster>,
     member: &str,
-    uses_tls: bool,
 ) -> Job {
     let BackupObservation {
         name,
@@ -327,24 +367,9 @@ fn build_job(
         ..
     } = observed;
     let platform = &context.platform;
-    let cluster = cluster.map(|((object, spec), origin)| {
-        let name = object.metadata.name.as_deref().unwrap_or_default();
-        let uid = object.metadata.uid.as_deref().unwrap_or_default();
-        let cluster = Cluster {
-            name,
-            namespace,
-            uid,
-            spec,
-            smallest_volume_bytes: None,
-            good_template: None,
-            history_store: None,
-            platform,
-        };
-        (cluster, origin)
-    });
 
-    let mut pods = match &cluster {
-        Some((cluster, _)) => cluster.job_pod_settings(),
+    let mut pods = match cluster {
+        Some(cluster) => cluster.builder_input(context, namespace).job_pod_settings(),
         None => observed.status.pods.clone().unwrap_or_default(),
     };
     // A check reads no data, and needs no volume of that size.
@@ -365,7 +390,13 @@ fn build_job(
 
     let job = job_name(name, purpose);
     match cluster {
-        Some((cluster, origin)) if purpose == JobPurpose::Backup => {
+        Some(cluster) if purpose == JobPurpose::Backup => {
+            let origin = BackupOrigin {
+                schedule: backup.labels().get(names::SCHEDULE_LABEL).cloned(),
+                settings: restore_settings(&cluster.spec),
+            };
+            let uses_tls = cluster.uses_tls(member);
+            let cluster = cluster.builder_input(context, namespace);
             let endpoint = cluster.client_url(member, uses_tls);
             builder.backup(&job, source, &cluster, &endpoint, to_json(origin))
         }
@@ -379,13 +410,13 @@ fn job_name(backup: &str, purpose: JobPurpose) -> String {
 
 fn select_source_member(
     name: &str,
-    cluster: Option<(&MetaStoreCluster, &ClusterSpec)>,
+    cluster: Option<&SourceCluster>,
 ) -> Result<BackupSource, (&'static str, String)> {
-    let Some((cluster, spec)) = cluster else {
+    let Some(cluster) = cluster else {
         let message = format!("there is no MetaStoreCluster {name}");
         return Err((reasons::CLUSTER_NOT_FOUND, message));
     };
-    let status = cluster.status.as_ref();
+    let status = cluster.object.status.as_ref();
     let members = status.into_iter().flat_map(|status| &status.members);
     // Prefer a follower, to keep load off the leader.
     let member = members
@@ -402,6 +433,6 @@ fn select_source_member(
         member: member.name.clone(),
         version: member.version.clone(),
         cluster_id,
-        pods: spec.job_pod_settings(),
+        pods: cluster.spec.job_pod_settings(),
     })
 }
