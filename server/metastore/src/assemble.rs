@@ -78,7 +78,7 @@ pub fn consensus_options(
     // The limit must fit the largest request, or that request alone would look like a backlog on
     // the log disk.
     options.in_flight_bytes_max = memory
-        .proposals
+        .proposal_bytes
         .max(receive_bytes_max(config))
         .min(options.in_flight_bytes_max);
 
@@ -177,7 +177,7 @@ pub fn open_engines(config: &Config, health: &Arc<Health>) -> Result<EngineDirec
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);
     Ok(engines
         .with_health(Arc::clone(health))
-        .with_memory_bytes(memory.engine))
+        .with_memory_bytes(memory.engine_bytes))
 }
 
 /// Whether the member must write the cluster's initial membership to its log.
@@ -204,13 +204,13 @@ pub fn state_machine(
         watches: HubOptions {
             fragment_bytes: receive_bytes_max(config),
             progress_interval: config.watch_progress_notify_interval,
-            recent_bytes_max: memory.recent_events,
-            inbox_bytes_max: memory.watch_inbox,
-            unsent_bytes_max: usize::try_from(memory.target / 2).unwrap_or(usize::MAX),
+            recent_bytes_max: memory.recent_event_bytes,
+            inbox_bytes_max: memory.watch_inbox_bytes,
+            unsent_bytes_max: usize::try_from(memory.soft_limit_bytes / 2).unwrap_or(usize::MAX),
             ..HubOptions::default()
         },
-        metadata_cache_bytes: memory.metadata_cache,
-        deletion_bytes_max: memory.deletions,
+        metadata_cache_bytes: memory.metadata_cache_bytes,
+        deletion_bytes_max: memory.deletion_bytes,
         quota_bytes: config.quota_backend_bytes,
         warning_apply_duration: config.warning_apply_duration,
         election_timeout: config.election_timeout,
@@ -256,7 +256,9 @@ pub fn member(
             election_timeout: config.election_timeout,
             request_bytes_max: config.max_request_bytes,
             // A member holds each value four times while it writes it again.
-            copied_bytes_max: MemoryBudget::from_option(config.memory_budget_bytes).limit / 6,
+            copied_bytes_max: MemoryBudget::from_option(config.memory_budget_bytes)
+                .hard_limit_bytes
+                / 6,
         },
         stopping,
     );

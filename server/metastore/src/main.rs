@@ -61,12 +61,12 @@ fn main() -> ExitCode {
 
     let requested = config.memory_budget_bytes;
     let memory = MemoryBudget::from_option(requested);
-    if requested == 0 || requested == memory.total {
-        tracing::info!(bytes = memory.total, "memory budget");
+    if requested == 0 || requested == memory.budget_bytes {
+        tracing::info!(bytes = memory.budget_bytes, "memory budget");
     } else {
         tracing::warn!(
             requested,
-            bytes = memory.total,
+            bytes = memory.budget_bytes,
             "adjusted --memory-budget-bytes: it must be between 64 MiB and the available memory"
         );
     }

@@ -16,27 +16,27 @@ const LOW_MEMORY_BYTES_MAX: u64 = 256 * MEBIBYTE;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     /// The effective budget, after defaults and limits.
-    pub total: u64,
+    pub budget_bytes: u64,
     /// The memory that the process can use: the limit of its cgroup, or of the machine.
-    pub limit: u64,
-    /// The memory that the process should stay within: `total`, unless that is only the default.
-    pub target: u64,
+    pub hard_limit_bytes: u64,
+    /// The memory that the process should stay within: `budget_bytes`, unless that is only the default.
+    pub soft_limit_bytes: u64,
     /// Connections, streams, watches, requests and responses.
-    pub clients: u64,
+    pub client_bytes: u64,
     /// RocksDB's memtables and block cache.
-    pub engine: usize,
+    pub engine_bytes: usize,
     /// The apply thread's cache of key metadata.
-    pub metadata_cache: usize,
+    pub metadata_cache_bytes: usize,
     /// Deletions buffered per apply batch before they spill to disk. Taken from the memory left
     /// for requests in flight.
-    pub deletions: usize,
+    pub deletion_bytes: usize,
     /// Raft proposals in flight. Taken from the memory left for requests in flight.
-    pub proposals: usize,
+    pub proposal_bytes: usize,
     /// The cache of recent events, for slightly lagging watchers.
-    pub recent_events: usize,
+    pub recent_event_bytes: usize,
     /// Events between the apply thread and the watch hub. Large catch-up responses may use this
     /// much in addition.
-    pub watch_inbox: usize,
+    pub watch_inbox_bytes: usize,
     /// Whether the allocator should spend CPU time to save memory.
     pub is_low_memory: bool,
 }
@@ -54,10 +54,10 @@ impl MemoryBudget {
         let bytes = Some(bytes.min(limit.unwrap_or(machine_bytes))).filter(|bytes| *bytes > 0);
         let budget = Self::new(bytes.or(limit).unwrap_or(DEFAULT_BYTES));
 
-        let limit_bytes = limit.unwrap_or(machine_bytes);
+        let hard_limit_bytes = limit.unwrap_or(machine_bytes);
         if bytes.or(limit).is_some() {
             return Self {
-                limit: limit_bytes,
+                hard_limit_bytes,
                 ..budget
             };
         }
@@ -65,9 +65,9 @@ impl MemoryBudget {
         // The default budget only sizes the caches. It is no reason to reject what the machine can
         // hold.
         Self {
-            limit: limit_bytes,
-            target: limit_bytes,
-            clients: limit_bytes / 2,
+            hard_limit_bytes,
+            soft_limit_bytes: hard_limit_bytes,
+            client_bytes: hard_limit_bytes / 2,
             ..budget
         }
     }
@@ -80,26 +80,28 @@ impl MemoryBudget {
         let to_usize = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
 
         let mut budget = Self {
-            total: bytes,
-            limit: bytes,
-            target: bytes,
-            clients: 0,
+            budget_bytes: bytes,
+            hard_limit_bytes: bytes,
+            soft_limit_bytes: bytes,
+            client_bytes: 0,
             // A larger cache would leave clients less than etcd has for them.
-            engine: to_usize(
+            engine_bytes: to_usize(
                 share(if is_low_memory { 8 } else { 4 }, 80)
                     + bytes.saturating_sub(DEFAULT_BYTES) / 4,
             ),
-            metadata_cache: to_usize(share(32, 256)),
-            deletions: to_usize(share(32, 256)),
-            proposals: to_usize(share(8, 64)),
-            recent_events: to_usize(share(32, 16)),
-            watch_inbox: to_usize(share(8, 64)),
+            metadata_cache_bytes: to_usize(share(32, 256)),
+            deletion_bytes: to_usize(share(32, 256)),
+            proposal_bytes: to_usize(share(8, 64)),
+            recent_event_bytes: to_usize(share(32, 16)),
+            watch_inbox_bytes: to_usize(share(8, 64)),
             is_low_memory,
         };
 
-        let caches =
-            budget.engine + budget.metadata_cache + budget.recent_events + budget.watch_inbox;
-        budget.clients = bytes - bytes / 8 - caches as u64;
+        let caches = budget.engine_bytes
+            + budget.metadata_cache_bytes
+            + budget.recent_event_bytes
+            + budget.watch_inbox_bytes;
+        budget.client_bytes = bytes - bytes / 8 - caches as u64;
         budget
     }
 }
@@ -146,21 +148,27 @@ mod tests {
         for mebibytes in [64, 128, 256, 512, 1024, 2048, 8192, 1 << 20] {
             let bytes = mebibytes * MEBIBYTE;
             let budget = MemoryBudget::new(bytes);
-            let sum =
-                budget.engine + budget.metadata_cache + budget.recent_events + budget.watch_inbox;
+            let sum = budget.engine_bytes
+                + budget.metadata_cache_bytes
+                + budget.recent_event_bytes
+                + budget.watch_inbox_bytes;
             assert!(
                 sum as u64 <= bytes / 100 * 55,
                 "{mebibytes} MiB: {budget:?}"
             );
-            assert!(budget.clients > bytes / 2, "{mebibytes} MiB: {budget:?}");
+            assert!(
+                budget.client_bytes > bytes / 2,
+                "{mebibytes} MiB: {budget:?}"
+            );
         }
-        assert!(MemoryBudget::new(8192 * MEBIBYTE).engine as u64 > 1536 * MEBIBYTE);
+        assert!(MemoryBudget::new(8192 * MEBIBYTE).engine_bytes as u64 > 1536 * MEBIBYTE);
         assert_eq!(MemoryBudget::new(1), MemoryBudget::new(BYTES_MIN));
     }
 
     #[test]
     fn small_budgets_admit_fewer_proposals() {
-        let proposals = |mebibytes: u64| MemoryBudget::new(mebibytes * MEBIBYTE).proposals >> 20;
+        let proposals =
+            |mebibytes: u64| MemoryBudget::new(mebibytes * MEBIBYTE).proposal_bytes >> 20;
         assert_eq!([128, 512, 8192].map(proposals), [16, 64, 64]);
     }
 

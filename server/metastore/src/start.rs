@@ -616,11 +616,11 @@ fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) ->
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);
     let options = ServicesOptions {
         throttle: ThrottleOptions {
-            budget_bytes: memory.target,
-            limit_bytes: memory.limit,
-            client_bytes: memory.clients,
-            request_bytes_max: receive_bytes_max as u64,
-            write_bytes_max: memory.total / 16,
+            soft_limit_bytes: memory.soft_limit_bytes,
+            hard_limit_bytes: memory.hard_limit_bytes,
+            client_bytes: memory.client_bytes,
+            receive_bytes_max: receive_bytes_max as u64,
+            write_bytes_max: memory.budget_bytes / 16,
             cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
         },
         receive_bytes_max,

@@ -104,7 +104,7 @@ impl Services {
         if !memory.try_resize(CALL_BYTES) && !is_exempt() {
             let error = self.throttle().reject(Resource::RequestMemory);
             // Waiting for the body takes memory too.
-            if self.throttle().memory.is_near_budget() {
+            if self.throttle().memory.is_near_soft_limit() {
                 return Err(error.into());
             }
 
@@ -223,7 +223,7 @@ impl ConnectionLimits for Services {
     fn has_memory_for_anonymous_input(&self) -> bool {
         // Without authentication, everybody is an administrator.
         let is_short =
-            self.keyspace().auth().is_enabled() && self.throttle().memory.is_near_budget();
+            self.keyspace().auth().is_enabled() && self.throttle().memory.is_near_soft_limit();
         if is_short {
             self.throttle().reject(Resource::RequestMemory);
         }

@@ -8,23 +8,23 @@ use tokio::sync::Notify;
 use super::ThrottleOptions;
 
 /// The bytes that clients may reserve, and those that they have reserved.
-pub(crate) struct Memory {
+pub(crate) struct ClientMemory {
     options: ThrottleOptions,
     /// `client_bytes`, or less if the process is measured to be near its limit.
-    total: AtomicU64,
-    used: AtomicU64,
-    /// Whether `total` must be measured again before it is used.
+    available_bytes: AtomicU64,
+    reserved_bytes: AtomicU64,
+    /// Whether `available_bytes` must be measured again before it is used.
     is_stale: AtomicBool,
     /// Notified when that has happened.
     pub measured: Notify,
 }
 
-impl Memory {
+impl ClientMemory {
     pub fn new(options: &ThrottleOptions) -> Self {
         Self {
             options: *options,
-            total: AtomicU64::new(options.client_bytes),
-            used: AtomicU64::new(0),
+            available_bytes: AtomicU64::new(options.client_bytes),
+            reserved_bytes: AtomicU64::new(0),
             is_stale: AtomicBool::new(false),
             measured: Notify::new(),
         }
@@ -35,32 +35,33 @@ impl Memory {
     /// It never shrinks below a few large requests, so every pool makes progress, also if a
     /// measurement is wrong.
     pub fn capacity(&self, held: u64, headroom: u64) -> u64 {
-        let others = self.used.load(Relaxed).saturating_sub(held);
-        let left = self.total().saturating_sub(others + headroom);
-        let large_requests = self.options.request_bytes_max.saturating_mul(4);
+        let others = self.reserved_bytes.load(Relaxed).saturating_sub(held);
+        let left = self.available_bytes().saturating_sub(others + headroom);
+        let large_requests = self.options.receive_bytes_max.saturating_mul(4);
         left.max(self.slack()).max(large_requests.min(1 << 50))
     }
 
     /// Records that a reservation went from `old` to `new`.
     pub fn change(&self, old: u64, new: u64) {
-        self.used.fetch_add(new.wrapping_sub(old), Relaxed);
+        self.reserved_bytes
+            .fetch_add(new.wrapping_sub(old), Relaxed);
     }
 
     /// Whether the reservations exceed the total by more than the slack.
     pub fn is_overdrawn(&self) -> bool {
-        self.used.load(Relaxed) > self.total() + self.slack()
+        self.reserved_bytes.load(Relaxed) > self.available_bytes() + self.slack()
     }
 
     fn slack(&self) -> u64 {
         self.options.client_bytes / 16
     }
 
-    fn total(&self) -> u64 {
+    fn available_bytes(&self) -> u64 {
         if self.is_stale.load(Relaxed) && self.is_stale.swap(false, Relaxed) {
             self.measure();
             self.measured.notify_one();
         }
-        self.total.load(Relaxed)
+        self.available_bytes.load(Relaxed)
     }
 
     /// Makes the next user of the total measure it first. So an idle member measures nothing.
@@ -77,20 +78,20 @@ impl Memory {
     }
 
     fn observe(&self, resident: u64) {
-        let unreserved = resident.saturating_sub(self.used.load(Relaxed));
-        let left = ceiling(self.options.limit_bytes).saturating_sub(unreserved);
-        self.total
+        let unreserved = resident.saturating_sub(self.reserved_bytes.load(Relaxed));
+        let left = ceiling(self.options.hard_limit_bytes).saturating_sub(unreserved);
+        self.available_bytes
             .store(left.min(self.options.client_bytes), Relaxed);
     }
 
     /// Whether the process is about to be killed for lack of memory.
-    pub fn is_near_limit(&self) -> bool {
-        is_near(self.options.limit_bytes)
+    pub fn is_near_hard_limit(&self) -> bool {
+        is_near(self.options.hard_limit_bytes)
     }
 
     /// The same for the budget, which may be lower.
-    pub fn is_near_budget(&self) -> bool {
-        is_near(self.options.budget_bytes)
+    pub fn is_near_soft_limit(&self) -> bool {
+        is_near(self.options.soft_limit_bytes)
     }
 }
 
@@ -109,12 +110,12 @@ mod tests {
 
     const MEBIBYTE: u64 = 1 << 20;
 
-    fn memory() -> Memory {
-        Memory::new(&ThrottleOptions {
-            budget_bytes: 256 * MEBIBYTE,
-            limit_bytes: 256 * MEBIBYTE,
+    fn memory() -> ClientMemory {
+        ClientMemory::new(&ThrottleOptions {
+            soft_limit_bytes: 256 * MEBIBYTE,
+            hard_limit_bytes: 256 * MEBIBYTE,
             client_bytes: 160 * MEBIBYTE,
-            request_bytes_max: 2 * MEBIBYTE,
+            receive_bytes_max: 2 * MEBIBYTE,
             write_bytes_max: 16 * MEBIBYTE,
             cores: 2,
         })
@@ -138,8 +139,8 @@ mod tests {
     fn an_expired_measurement_is_repeated_once_before_it_is_used() {
         use futures::FutureExt;
 
-        let memory = Memory::new(&ThrottleOptions {
-            limit_bytes: 1 << 50,
+        let memory = ClientMemory::new(&ThrottleOptions {
+            hard_limit_bytes: 1 << 50,
             ..memory().options
         });
         let has_measured = || memory.measured.notified().now_or_never().is_some();
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_measurement_lowers_the_total_only_near_the_limit_and_never_to_nothing() {
+    fn a_measurement_lowers_the_available_bytes_only_near_the_limit_and_never_to_nothing() {
         let memory = memory();
         memory.change(0, 100 * MEBIBYTE);
 

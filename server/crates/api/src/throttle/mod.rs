@@ -31,7 +31,7 @@ use tokio::time::{Instant, timeout_at};
 use self::catch_up::CatchUpTurns;
 pub(crate) use self::catch_up::Turn;
 pub(crate) use self::decoded::decoded_bytes;
-use self::memory::Memory;
+use self::memory::ClientMemory;
 pub(crate) use self::pool::Permit;
 use self::pool::{Connection, Pool};
 pub(crate) use self::reads::{Read, ReadKind};
@@ -70,13 +70,13 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug)]
 pub struct ThrottleOptions {
     /// The memory that the process should use, in bytes. Without a budget, this is the limit.
-    pub budget_bytes: u64,
+    pub soft_limit_bytes: u64,
     /// The memory that the process can use, in bytes: the limit of its cgroup or of the machine.
-    pub limit_bytes: u64,
+    pub hard_limit_bytes: u64,
     /// The part of the budget for connections, streams, watches, requests and responses, in bytes.
     pub client_bytes: u64,
     /// The largest request, in bytes.
-    pub request_bytes_max: u64,
+    pub receive_bytes_max: u64,
     /// The most that writes in flight may take, in bytes.
     pub write_bytes_max: u64,
     /// The number of cores that the process can use.
@@ -141,7 +141,7 @@ impl Resource {
         }
     }
 
-    fn pool(self, options: &ThrottleOptions, memory: &Arc<Memory>) -> Arc<Pool> {
+    fn pool(self, options: &ThrottleOptions, memory: &Arc<ClientMemory>) -> Arc<Pool> {
         // One more than the cores, so that a single connection can still use two of two.
         let threads = options.cores + 1;
         let leaving = |sixteenths| {
@@ -166,7 +166,7 @@ impl Resource {
 
     /// How much of its timeout a request may spend waiting. Under overload, every request waits
     /// this long, so the rest must suffice to serve it. Otherwise all work would be wasted.
-    fn patience(self, timeout: Duration) -> Duration {
+    fn wait_max(self, timeout: Duration) -> Duration {
         match self {
             Self::ListMemory | Self::LongReads | Self::Snapshots => timeout / 2,
             _ => timeout / 4 * 3,
@@ -178,7 +178,7 @@ impl Resource {
 pub(crate) struct Throttle {
     pools: [Arc<Pool>; Resource::ALL.len()],
     last_logged: [Mutex<Option<Instant>>; Resource::ALL.len()],
-    pub memory: Arc<Memory>,
+    pub memory: Arc<ClientMemory>,
     pub catch_up: Arc<CatchUpTurns>,
     write_limit: WriteLimit,
     /// No response may be larger. The rest of the memory is for the caches and the other pools.
@@ -195,14 +195,14 @@ impl Drop for Throttle {
 impl Throttle {
     /// Creates the pools, and starts a task that follows the memory for as long as they exist.
     pub fn start(options: &ThrottleOptions) -> Arc<Self> {
-        let memory = Arc::new(Memory::new(options));
+        let memory = Arc::new(ClientMemory::new(options));
         let throttle = Arc::new(Self {
             pools: Resource::ALL.map(|resource| resource.pool(options, &memory)),
             last_logged: Default::default(),
             memory,
             catch_up: Arc::default(),
             write_limit: WriteLimit::new(options.write_bytes_max),
-            response_bytes_max: options.limit_bytes / 8 * 5,
+            response_bytes_max: options.hard_limit_bytes / 8 * 5,
         });
 
         tokio::spawn(Self::follow_memory(Arc::downgrade(&throttle)));
@@ -342,11 +342,11 @@ impl Timing {
         self.arrived.checked_add(self.timeout?)
     }
 
-    fn end_of_patience(self, resource: Resource) -> Instant {
+    fn wait_deadline(self, resource: Resource) -> Instant {
         let time_left = self.deadline().map_or(DEFAULT_TIMEOUT, |deadline| {
             deadline.saturating_duration_since(self.ready)
         });
-        self.ready + resource.patience(time_left)
+        self.ready + resource.wait_max(time_left)
     }
 
     /// Awaits `permit` until the request's patience ends.
@@ -355,7 +355,7 @@ impl Timing {
         resource: Resource,
         permit: impl Future<Output = Permit>,
     ) -> Option<Permit> {
-        with_deadline(Some(self.end_of_patience(resource)), permit).await
+        with_deadline(Some(self.wait_deadline(resource)), permit).await
     }
 }
 
@@ -384,15 +384,11 @@ impl Client<'_> {
             .try_acquire(self.connection, amount)
         {
             Some(permit) => Ok(permit),
-            None => Box::pin(self.wait_with_patience(resource, amount)).await,
+            None => Box::pin(self.wait_or_reject(resource, amount)).await,
         }
     }
 
-    async fn wait_with_patience(
-        &self,
-        resource: Resource,
-        amount: u64,
-    ) -> Result<Permit, EtcdError> {
+    async fn wait_or_reject(&self, resource: Resource, amount: u64) -> Result<Permit, EtcdError> {
         let permit = self.wait(resource, amount);
         if let Some(permit) = self.timing().wait_for(resource, permit).await {
             return Ok(permit);

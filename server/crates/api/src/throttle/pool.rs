@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::memory::Memory;
+use super::memory::ClientMemory;
 
 /// Identifies a connection by its remote address. All Unix sockets count as one connection.
 pub(crate) type Connection = Option<SocketAddr>;
@@ -47,7 +47,7 @@ enum Capacity {
     Fixed(u64),
     /// What the other pools leave of `memory`, less `headroom`.
     Shared {
-        memory: Arc<Memory>,
+        memory: Arc<ClientMemory>,
         headroom: u64,
     },
 }
@@ -93,7 +93,7 @@ impl Pool {
     }
 
     /// A pool that takes its bytes from `memory`, and leaves `headroom` of it to other pools.
-    pub fn sharing(memory: &Arc<Memory>, headroom: u64, allowance: u64) -> Arc<Self> {
+    pub fn sharing(memory: &Arc<ClientMemory>, headroom: u64, allowance: u64) -> Arc<Self> {
         let memory = Arc::clone(memory);
         Self::with_capacity(Capacity::Shared { memory, headroom }, allowance)
     }

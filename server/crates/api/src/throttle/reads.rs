@@ -249,10 +249,10 @@ fn attempt_long<T>(
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Result<(T, Permit), u64>, RequestError> {
     let memory = RefCell::new(memory);
-    let is_near_limit = Cell::new(false);
+    let is_near_hard_limit = Cell::new(false);
     let may_overdraw = || {
-        is_near_limit.set(throttle.memory.is_near_limit());
-        !is_near_limit.get()
+        is_near_hard_limit.set(throttle.memory.is_near_hard_limit());
+        !is_near_hard_limit.get()
     };
     let may_continue = |bytes: u64| {
         let mut memory = memory.borrow_mut();
@@ -277,7 +277,7 @@ fn attempt_long<T>(
              read the range in pages, with a limit",
             bytes_max >> 20
         ))),
-        None if is_near_limit.get() => Err(throttle.reject(Resource::ListMemory).into()),
+        None if is_near_hard_limit.get() => Err(throttle.reject(Resource::ListMemory).into()),
         // At least doubling bounds the number of attempts.
         None => Ok(Err((expected + expected / 8).max(2 * bytes).max(1))),
     }

@@ -194,11 +194,11 @@ impl Client<'_> {
     async fn wait_for_write(&self, cost: u64) -> Result<Permit, RequestError> {
         let replication = &self.member.replication;
         let timeout = Instant::now() + replication.request_timeout();
-        let patience = self.timing().end_of_patience(Resource::Writes).min(timeout);
+        let wait_deadline = self.timing().wait_deadline(Resource::Writes).min(timeout);
 
         let term = replication.term();
         let mut wait = pin!(self.wait(Resource::Writes, cost));
-        match with_deadline(Some(patience), &mut wait).await {
+        match with_deadline(Some(wait_deadline), &mut wait).await {
             Some(permit) => Ok(permit),
             None if replication.leader().is_some() && replication.term() == term => {
                 Err(self.throttle.reject(Resource::Writes).into())
