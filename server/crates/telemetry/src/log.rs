@@ -8,7 +8,7 @@
 //! A line looks like this:
 //!
 //! ```text
-//! {"level":"info","ts":"2026-01-02T15:04:05.999999Z","caller":"src/main.rs:7","msg":"…",…}
+//! {"level":"info","ts":"2026-01-02T15:04:05.999999Z","caller":"api/src/lib.rs:7","msg":"…",…}
 //! ```
 //!
 //! `--log-format=console` has the same content as text. Times are UTC. Failed writes are dropped and
@@ -507,13 +507,18 @@ fn format_line(
     }
 }
 
-/// Shortens a source location to its last directory and file name, as zap does: `config/mod.rs:7`.
+/// Shortens a source location so that it starts with the directory of its crate, such as
+/// `api/src/lease.rs:7`. zap keeps only the last directory, but in Rust that is usually `src`.
+///
+/// A file outside of a `src` directory is shortened as in zap.
 fn short_caller(caller: &str) -> &str {
-    let mut slashes = caller.rmatch_indices('/');
-    slashes.next();
-    slashes
-        .next()
-        .map_or(caller, |(slash, _)| &caller[slash + 1..])
+    let Some(directory_end) = caller.rfind("/src/").or_else(|| caller.rfind('/')) else {
+        return caller;
+    };
+    match caller[..directory_end].rfind('/') {
+        Some(slash) => &caller[slash + 1..],
+        None => caller,
+    }
 }
 
 /// The target prefix of our own crates.
@@ -696,9 +701,33 @@ mod tests {
         );
         assert_eq!(
             line,
-            "{\"level\":\"warn\",\"ts\":\"2026-01-02T15:04:05.000000Z\",\"caller\":\"config/mod.rs:7\",\"msg\":\"two\\nlines\",\"data-dir\":\"a\\\"b\",\"count\":3}\n"
+            "{\"level\":\"warn\",\"ts\":\"2026-01-02T15:04:05.000000Z\",\"caller\":\"metastore/src/config/mod.rs:7\",\"msg\":\"two\\nlines\",\"data-dir\":\"a\\\"b\",\"count\":3}\n"
         );
         serde_json::from_str::<Value>(&line).expect("a JSON object");
+    }
+
+    #[test]
+    fn the_caller_names_the_crate() {
+        for (location, caller) in [
+            (
+                "server/crates/member/src/lib.rs:105",
+                "member/src/lib.rs:105",
+            ),
+            (
+                "server/crates/api/src/throttle/mod.rs:7",
+                "api/src/throttle/mod.rs:7",
+            ),
+            ("operator/src/main.rs:7", "operator/src/main.rs:7"),
+            (
+                "/cargo/registry/src/index/h2-0.4.1/src/proto/mod.rs:7",
+                "h2-0.4.1/src/proto/mod.rs:7",
+            ),
+            ("tests/simulation/member.rs:7", "simulation/member.rs:7"),
+            ("a.rs:1", "a.rs:1"),
+        ] {
+            assert_eq!(short_caller(location), caller);
+        }
+        assert!(short_caller(here!()).starts_with("telemetry/src/log.rs:"));
     }
 
     #[test]
