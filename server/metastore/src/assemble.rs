@@ -206,7 +206,7 @@ pub fn state_machine(
             progress_interval: config.watch_progress_notify_interval,
             recent_bytes_max: memory.recent_event_bytes,
             inbox_bytes_max: memory.watch_inbox_bytes,
-            unsent_bytes_max: usize::try_from(memory.soft_limit_bytes / 2).unwrap_or(usize::MAX),
+            unsent_bytes_max: memory.unsent_bytes_max(),
             ..HubOptions::default()
         },
         metadata_cache_bytes: memory.metadata_cache_bytes,
@@ -255,10 +255,8 @@ pub fn member(
         ReplicationOptions {
             election_timeout: config.election_timeout,
             request_bytes_max: config.max_request_bytes,
-            // A member holds each value four times while it writes it again.
             copied_bytes_max: MemoryBudget::from_option(config.memory_budget_bytes)
-                .hard_limit_bytes
-                / 6,
+                .copied_bytes_max(),
         },
         stopping,
     );

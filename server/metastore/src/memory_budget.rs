@@ -1,4 +1,6 @@
-//! Divides `--memory-budget-bytes` among the caches and buffers of a member.
+//! Divides `--memory-budget-bytes` among the caches, the buffers and the clients of a member.
+//!
+//! `docs/operations/sizing.md` has a table of the shares, with examples.
 
 use std::fs;
 use std::path::Path;
@@ -11,26 +13,79 @@ const BYTES_MIN: u64 = 64 * MEBIBYTE;
 /// With a budget this small, freed memory that the allocator retains can get the member OOM-killed.
 const LOW_MEMORY_BYTES_MAX: u64 = 256 * MEBIBYTE;
 
-/// The shares of the budget, in bytes. The rest is for the Raft log, the threads, and allocator
-/// overhead.
+/// RocksDB's share of a budget of up to [`DEFAULT_BYTES`]. A larger cache would leave less memory
+/// for clients than etcd has for them.
+const ENGINE: Share = Share::new(4, 80 * MEBIBYTE);
+/// RocksDB's share of a budget of up to [`LOW_MEMORY_BYTES_MAX`].
+const LOW_MEMORY_ENGINE: Share = Share::new(8, 80 * MEBIBYTE);
+/// RocksDB also gets this share of whatever the budget has beyond [`DEFAULT_BYTES`].
+const ENGINE_GROWTH: Share = Share::uncapped(4);
+const METADATA_CACHE: Share = Share::new(32, 256 * MEBIBYTE);
+const RECENT_EVENTS: Share = Share::new(32, 16 * MEBIBYTE);
+const WATCH_INBOX: Share = Share::new(8, 64 * MEBIBYTE);
+/// Set aside for the Raft log, the threads and allocator overhead.
+const OVERHEAD: Share = Share::uncapped(8);
+
+// These limits are not subtracted from the memory for clients, because they bound memory that is in
+// use only while requests are in flight.
+const DELETIONS: Share = Share::new(32, 256 * MEBIBYTE);
+const PROPOSALS: Share = Share::new(8, 64 * MEBIBYTE);
+const WRITES_IN_FLIGHT: Share = Share::uncapped(16);
+
+/// The share of the soft limit for watch events that clients have not read yet.
+const UNSENT_EVENTS: Share = Share::uncapped(2);
+/// The share of the hard limit for the values that one transaction copies with `ignore_value`. A
+/// member holds each such value four times while it writes the value again.
+const COPIED_VALUES: Share = Share::uncapped(6);
+/// The clients' share of the machine's memory, if there is neither a flag nor a cgroup limit.
+const CLIENTS_WITHOUT_BUDGET: Share = Share::uncapped(2);
+
+/// A share of an amount of memory: `1 / divisor` of it, but at most `bytes_max`.
+#[derive(Clone, Copy)]
+struct Share {
+    divisor: u64,
+    bytes_max: u64,
+}
+
+impl Share {
+    const fn new(divisor: u64, bytes_max: u64) -> Self {
+        Self { divisor, bytes_max }
+    }
+
+    const fn uncapped(divisor: u64) -> Self {
+        Self::new(divisor, u64::MAX)
+    }
+
+    fn of(self, bytes: u64) -> u64 {
+        (bytes / self.divisor).min(self.bytes_max)
+    }
+}
+
+fn to_usize(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// A member's memory limits, and the shares of its budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
-    /// The effective budget, after defaults and limits.
+    /// The budget, which sizes the caches: `--memory-budget-bytes`, or else the cgroup's limit, or
+    /// else 512 MiB.
     pub budget_bytes: u64,
-    /// The memory that the process can use: the limit of its cgroup, or of the machine.
+    /// The memory beyond which the kernel kills or throttles the process: the limit of its cgroup,
+    /// or else the machine's memory.
     pub hard_limit_bytes: u64,
-    /// The memory that the process should stay within: `budget_bytes`, unless that is only the default.
+    /// The memory that the process tries to stay within. This is the budget, unless neither the
+    /// flag nor a cgroup has set one. It is then the hard limit.
     pub soft_limit_bytes: u64,
-    /// Connections, streams, watches, requests and responses.
+    /// The memory for connections, streams, watches, requests and responses.
     pub client_bytes: u64,
     /// RocksDB's memtables and block cache.
     pub engine_bytes: usize,
     /// The apply thread's cache of key metadata.
     pub metadata_cache_bytes: usize,
-    /// Deletions buffered per apply batch before they spill to disk. Taken from the memory left
-    /// for requests in flight.
+    /// The deletions that one apply batch buffers before it spills them to disk.
     pub deletion_bytes: usize,
-    /// Raft proposals in flight. Taken from the memory left for requests in flight.
+    /// Raft proposals in flight.
     pub proposal_bytes: usize,
     /// The cache of recent events, for slightly lagging watchers.
     pub recent_event_bytes: usize,
@@ -50,59 +105,73 @@ impl MemoryBudget {
         let machine_bytes = machine.totalram.saturating_mul(machine.mem_unit.into());
         // An autoscaler may have lowered the cgroup limit since the operator set
         // `--memory-budget-bytes`.
-        let limit = cgroup_limit(Path::new("/"), machine_bytes);
-        let bytes = Some(bytes.min(limit.unwrap_or(machine_bytes))).filter(|bytes| *bytes > 0);
-        let budget = Self::new(bytes.or(limit).unwrap_or(DEFAULT_BYTES));
+        let cgroup_bytes = cgroup_limit(Path::new("/"), machine_bytes);
+        let hard_limit_bytes = cgroup_bytes.unwrap_or(machine_bytes);
+        let configured_bytes = match bytes.min(hard_limit_bytes) {
+            0 => cgroup_bytes,
+            bytes => Some(bytes),
+        };
 
-        let hard_limit_bytes = limit.unwrap_or(machine_bytes);
-        if bytes.or(limit).is_some() {
-            return Self {
+        match configured_bytes {
+            Some(bytes) => Self {
                 hard_limit_bytes,
-                ..budget
-            };
-        }
-
-        // The default budget only sizes the caches. It is no reason to reject what the machine can
-        // hold.
-        Self {
-            hard_limit_bytes,
-            soft_limit_bytes: hard_limit_bytes,
-            client_bytes: hard_limit_bytes / 2,
-            ..budget
+                ..Self::new(bytes)
+            },
+            // The default budget only sizes the caches. It is no reason to reject requests that the
+            // machine has memory for.
+            None => Self {
+                hard_limit_bytes,
+                soft_limit_bytes: hard_limit_bytes,
+                client_bytes: CLIENTS_WITHOUT_BUDGET.of(hard_limit_bytes),
+                ..Self::new(DEFAULT_BYTES)
+            },
         }
     }
 
     fn new(bytes: u64) -> Self {
         let bytes = bytes.max(BYTES_MIN);
         let is_low_memory = bytes <= LOW_MEMORY_BYTES_MAX;
-        let share =
-            |divisor: u64, mebibytes_max: u64| (bytes / divisor).min(mebibytes_max * MEBIBYTE);
-        let to_usize = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
 
-        let mut budget = Self {
+        let engine = if is_low_memory {
+            LOW_MEMORY_ENGINE
+        } else {
+            ENGINE
+        };
+        let engine_bytes = engine.of(bytes) + ENGINE_GROWTH.of(bytes.saturating_sub(DEFAULT_BYTES));
+        let metadata_cache_bytes = METADATA_CACHE.of(bytes);
+        let recent_event_bytes = RECENT_EVENTS.of(bytes);
+        let watch_inbox_bytes = WATCH_INBOX.of(bytes);
+        let cache_bytes =
+            engine_bytes + metadata_cache_bytes + recent_event_bytes + watch_inbox_bytes;
+
+        Self {
             budget_bytes: bytes,
             hard_limit_bytes: bytes,
             soft_limit_bytes: bytes,
-            client_bytes: 0,
-            // A larger cache would leave clients less than etcd has for them.
-            engine_bytes: to_usize(
-                share(if is_low_memory { 8 } else { 4 }, 80)
-                    + bytes.saturating_sub(DEFAULT_BYTES) / 4,
-            ),
-            metadata_cache_bytes: to_usize(share(32, 256)),
-            deletion_bytes: to_usize(share(32, 256)),
-            proposal_bytes: to_usize(share(8, 64)),
-            recent_event_bytes: to_usize(share(32, 16)),
-            watch_inbox_bytes: to_usize(share(8, 64)),
+            client_bytes: bytes - OVERHEAD.of(bytes) - cache_bytes,
+            engine_bytes: to_usize(engine_bytes),
+            metadata_cache_bytes: to_usize(metadata_cache_bytes),
+            deletion_bytes: to_usize(DELETIONS.of(bytes)),
+            proposal_bytes: to_usize(PROPOSALS.of(bytes)),
+            recent_event_bytes: to_usize(recent_event_bytes),
+            watch_inbox_bytes: to_usize(watch_inbox_bytes),
             is_low_memory,
-        };
+        }
+    }
 
-        let caches = budget.engine_bytes
-            + budget.metadata_cache_bytes
-            + budget.recent_event_bytes
-            + budget.watch_inbox_bytes;
-        budget.client_bytes = bytes - bytes / 8 - caches as u64;
-        budget
+    /// The upper bound of the adaptive limit on writes in flight.
+    pub fn write_bytes_max(&self) -> u64 {
+        WRITES_IN_FLIGHT.of(self.budget_bytes)
+    }
+
+    /// The most memory for watch events that clients have not read yet.
+    pub fn unsent_bytes_max(&self) -> usize {
+        to_usize(UNSENT_EVENTS.of(self.soft_limit_bytes))
+    }
+
+    /// The most bytes of stored values that one transaction may copy with `ignore_value`.
+    pub fn copied_bytes_max(&self) -> u64 {
+        COPIED_VALUES.of(self.hard_limit_bytes)
     }
 }
 
@@ -163,6 +232,25 @@ mod tests {
         }
         assert!(MemoryBudget::new(8192 * MEBIBYTE).engine_bytes as u64 > 1536 * MEBIBYTE);
         assert_eq!(MemoryBudget::new(1), MemoryBudget::new(BYTES_MIN));
+    }
+
+    /// The examples in `docs/operations/sizing.md`.
+    #[test]
+    fn shares_are_as_documented() {
+        let shares = |mebibytes: u64| {
+            let budget = MemoryBudget::new(mebibytes * MEBIBYTE);
+            let bytes = [
+                budget.engine_bytes as u64,
+                budget.metadata_cache_bytes as u64,
+                budget.recent_event_bytes as u64,
+                budget.watch_inbox_bytes as u64,
+                budget.client_bytes,
+            ];
+            bytes.map(|bytes| bytes / MEBIBYTE)
+        };
+        assert_eq!(shares(256), [32, 8, 8, 32, 144]);
+        assert_eq!(shares(512), [80, 16, 16, 64, 272]);
+        assert_eq!(shares(2048), [464, 64, 16, 64, 1184]);
     }
 
     #[test]

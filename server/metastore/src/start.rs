@@ -620,7 +620,7 @@ fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) ->
             hard_limit_bytes: memory.hard_limit_bytes,
             client_bytes: memory.client_bytes,
             receive_bytes_max: receive_bytes_max as u64,
-            write_bytes_max: memory.budget_bytes / 16,
+            write_bytes_max: memory.write_bytes_max(),
             cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
         },
         receive_bytes_max,

@@ -34,8 +34,9 @@ use tonic::{Code, Status};
 use crate::audit::{Audit, Caller, Parent};
 use crate::policy::{Callers, RpcPolicy, credentials};
 use crate::throttle::{
-    CALL_BYTES, CONNECTION_BYTES, Client, Exempt, InFlight, Permit, Read, ReadKind, Resource,
-    ResponseSlot, STREAM_BYTES, WriteCost, decoded_bytes, hold,
+    CALL_BYTES, CONNECTION_BYTES, Client, Fraction, InFlight, Permit, Read, ReadKind,
+    RequestReservation, Resource, ResponseSlot, SMALL_RESPONSE_BYTES_MAX, STREAM_BYTES, WriteCost,
+    decoded_bytes, hold,
 };
 use crate::{Services, large_response};
 
@@ -46,7 +47,12 @@ const CLIENT_API_VERSION_KEY: &str = "client-api-version";
 /// A rejected request of at least this size gets its error only after [`BACKOFF`].
 const BACKOFF_BYTES_MIN: usize = 32 << 10;
 const BACKOFF: Duration = Duration::from_secs(1);
+/// The backoff takes at most this share of the client's timeout, so that the error arrives in time.
+const BACKOFF_SHARE_MAX: Fraction = Fraction::new(1, 2);
+/// How long the member spends reading and dropping the body of a rejected request.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+/// The size of data in base64, relative to its original size.
+const BASE64_EXPANSION: Fraction = Fraction::new(4, 3);
 
 /// Learner policy: only voting members serve the call.
 pub fn voters_only<Req>(_request: &Req) -> bool {
@@ -89,41 +95,43 @@ impl Services {
         Ok(requires_leader)
     }
 
-    /// Reserves memory for a request before its message is read, and again before it is decoded.
+    /// Reads the message of a request, and returns it with the memory that is reserved for it.
+    ///
+    /// Memory is reserved before it is used, in three steps: for the call, for the encoded message,
+    /// and for decoding the message. If a step fails, the client gets `too many requests`.
     async fn receive<Req: 'static>(
         &self,
         body: RequestBody,
         head: &request::Parts,
         remote: Option<SocketAddr>,
     ) -> Result<(Bytes, Permit), Status> {
-        let mut memory = self
-            .throttle()
-            .pool(Resource::RequestMemory)
-            .empty_permit(remote);
-        let is_exempt = || head.extensions.get::<Exempt>().is_some();
-        if !memory.try_resize(CALL_BYTES) && !is_exempt() {
+        let mut memory = RequestReservation::new(self.throttle(), remote, &head.extensions);
+
+        // Step 1: the fixed cost of a call.
+        if !memory.try_reserve_call() {
             let error = self.throttle().reject(Resource::RequestMemory);
-            // Waiting for the body takes memory too.
+            // Even waiting for the body in order to discard it takes memory.
             if self.throttle().memory.is_near_soft_limit() {
                 return Err(error.into());
             }
 
-            // A client that sends only headers must not get to keep its stream.
+            // The timeout keeps a client that sends only headers from holding its stream open.
             let discarded = async { discard(Announced::peek(body).await, &head.headers).await };
             let _ = Box::pin(tokio::time::timeout(DISCARD_TIMEOUT, discarded)).await;
             return Err(error.into());
         }
 
+        // Step 2: the encoded message, whose size is in its length prefix. An oversized message
+        // needs no memory, because it is rejected below without being read.
         let bytes_max = self.options().receive_bytes_max;
         let body = Announced::peek(body).await;
-        // An oversized message is rejected without being read.
         let bytes = if body.message_bytes <= bytes_max {
             body.message_bytes as u64
         } else {
             0
         };
-        let is_large = bytes > CALL_BYTES / 8;
-        if is_large && !memory.try_resize(CALL_BYTES + bytes) && !is_exempt() {
+        let is_large = RequestReservation::is_large_message(bytes);
+        if is_large && !memory.try_reserve_message(bytes) {
             let error = self.throttle().reject(Resource::RequestMemory);
             drop(memory);
             let _ = Box::pin(tokio::time::timeout(
@@ -134,25 +142,26 @@ impl Services {
             return Err(error.into());
         }
 
-        // Announcing a size takes five bytes, so a stranger holds only what has arrived.
+        // The length prefix is cheap to forge. For unauthenticated clients, reserve only the bytes
+        // received so far, and reserve the whole message again once it has arrived.
         let is_metered = is_large && !self.is_authenticated(&head.headers, &head.extensions);
         let requests = if is_metered {
-            memory.resize(CALL_BYTES);
+            memory.release_message();
             let body = self.meter_messages(tonic::body::Body::new(body).into(), remote);
             Requests::new(body, bytes_max)
         } else {
             Requests::new(body, bytes_max)
         };
         let message = requests.single().await?;
-        if is_metered && !memory.try_resize(CALL_BYTES + bytes) && !is_exempt() {
+        if is_metered && !memory.try_reserve_message(bytes) {
             return Err(self.throttle().reject(Resource::RequestMemory).into());
         }
 
-        let decoded = decoded_bytes::<Req>(&message);
-        if decoded > CALL_BYTES / 2 && !memory.try_resize(memory.amount() + decoded) {
+        // Step 3: the decoded message, which can be much larger than its encoding.
+        if !memory.try_reserve_decoding(decoded_bytes::<Req>(&message)) {
             return Err(self.throttle().reject(Resource::RequestMemory).into());
         }
-        Ok((message, memory))
+        Ok((message, memory.into_permit()))
     }
 
     /// Reserves memory for the largest gRPC message of `body`. The body fails with
@@ -173,7 +182,7 @@ impl Services {
             .get::<ClientAddress>()
             .map(|address| address.0);
         // Base64 makes the largest request a third larger. Handlers do not buffer much more.
-        let bytes_max = self.options().receive_bytes_max as u64 / 3 * 4;
+        let bytes_max = BASE64_EXPANSION.of(self.options().receive_bytes_max as u64);
         let size = request.body().size_hint().exact();
         // A stranger's announcement reserves little.
         let size = size.filter(|size| {
@@ -239,7 +248,7 @@ async fn discard(body: Announced, headers: &HeaderMap) {
 
     if is_large {
         let timeout = precheck::timeout(headers).unwrap_or(Duration::MAX);
-        tokio::time::sleep(BACKOFF.min(timeout / 2)).await;
+        tokio::time::sleep(BACKOFF.min(BACKOFF_SHARE_MAX.of_duration(timeout))).await;
     }
 }
 
@@ -455,8 +464,8 @@ impl Call {
         let mut request_memory = self.request_memory;
         let reserved = self.response_memory.into_inner();
         // A write has been applied by now, so its response is sent even if that overdraws the pool.
-        let unreserved = length as u64 > CALL_BYTES / 2 && reserved.is_none();
-        if unreserved {
+        let needs_reservation = length as u64 > SMALL_RESPONSE_BYTES_MAX && reserved.is_none();
+        if needs_reservation {
             request_memory.resize(CALL_BYTES + length as u64);
         }
 

@@ -27,12 +27,20 @@ use tonic::Status;
 
 use crate::admission::{Call, StreamCall};
 use crate::key_length;
-use crate::throttle::{ReadKind, Resource, STREAM_BYTES, WriteCost};
+use crate::throttle::{Fraction, ReadKind, Resource, STREAM_BYTES, WriteCost};
 
 /// Keys in the first chunk of a stream; etcd's `initialStreamChunkLimit`.
 const FIRST_CHUNK_KEYS: usize = 10;
 /// The size of chunks while many streams use memory.
 const SMALL_CHUNK_BYTES: usize = 64 << 10;
+/// A chunk may be up to twice as large as intended, and still counts as small.
+const SMALL_CHUNK_BYTES_MAX: u64 = 2 * SMALL_CHUNK_BYTES as u64;
+/// Larger chunks may fill only this share of the stream memory, to leave room for watches and other
+/// streams.
+const LARGE_CHUNKS_SHARE: Fraction = Fraction::new(1, 2);
+/// A stream holds this many chunks, because the previous one may still be in the connection's
+/// buffer.
+const CHUNKS_IN_MEMORY: u64 = 2;
 /// Learner policy: learners serve only serializable reads.
 pub fn is_allowed_on_learner(request: &RangeRequest) -> bool {
     request.serializable
@@ -378,14 +386,12 @@ async fn read_chunk(
         };
         let ((chunk, advanced, bytes), _memory) = call.client().read(ReadKind::Range, read).await?;
 
-        // The previous chunk may still be in the connection's buffer.
-        let needed = STREAM_BYTES + 2 * bytes;
-        // Large chunks must leave room for watches and other streams.
+        let needed = STREAM_BYTES + CHUNKS_IN_MEMORY * bytes;
         let pool = call.services.throttle().pool(Resource::StreamMemory);
-        let is_small = bytes <= 2 * SMALL_CHUNK_BYTES as u64 || chunk.kvs.len() <= 1;
-        if (is_small || pool.used() + needed <= pool.capacity() / 2)
-            && call.memory.lock().try_resize(needed)
-        {
+        let is_small = bytes <= SMALL_CHUNK_BYTES_MAX || chunk.kvs.len() <= 1;
+        let leaves_room =
+            is_small || pool.used() + needed <= LARGE_CHUNKS_SHARE.of(pool.capacity());
+        if leaves_room && call.memory.lock().try_resize(needed) {
             *cursor = advanced;
             return Ok(chunk);
         }

@@ -43,6 +43,8 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The memory of a watch besides its keys.
 const WATCH_BYTES: u64 = 384;
+/// Converting events to JSON for an HTTP client takes this many times their size.
+const CONVERSION_FACTOR: u64 = 2;
 
 /// The cancel reason for a watch that gets no memory, formatted like a grpc-go status error.
 const TOO_MANY_WATCHES: &str =
@@ -269,7 +271,7 @@ impl WatchBody {
     fn reserve_conversion(&mut self, event_bytes: usize) -> bool {
         match &mut self.conversion_memory {
             Some(memory) if event_bytes >= SHARED_EVENTS_BYTES_MIN => {
-                memory.try_resize(2 * event_bytes as u64)
+                memory.try_resize(CONVERSION_FACTOR * event_bytes as u64)
             }
             Some(memory) => {
                 memory.resize(0);

@@ -8,8 +8,14 @@ use metastore_telemetry::metrics::process;
 use tokio::time::timeout;
 
 /// File descriptors that client connections must leave free: 150 for the Raft log and peers, as in
-/// etcd, plus 512 for the store. At most half of the process's open file limit is reserved.
+/// etcd, plus 512 for the store.
 const RESERVED_DESCRIPTORS: u64 = 150 + 512;
+/// At most half of the process's open file limit is reserved.
+const RESERVED_DIVISOR_MIN: u64 = 2;
+/// Connections for metrics must leave only 15/16 of those descriptors free.
+const METRICS_RESERVED_SIXTEENTHS: u64 = 15;
+/// Connections of peers must leave only 3/4 of them free.
+const PEERS_RESERVED_QUARTERS: u64 = 3;
 /// How often a listener that has stopped accepting connections checks for free file descriptors.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a listener may be blocked before a warning is logged.
@@ -44,11 +50,11 @@ impl ListenerKind {
 
     fn has_capacity(self, listener: &impl AsFd) -> bool {
         let limit = process::open_files_max().unwrap_or(u64::MAX);
-        let reserved = RESERVED_DESCRIPTORS.min(limit / 2);
+        let reserved = RESERVED_DESCRIPTORS.min(limit / RESERVED_DIVISOR_MIN);
         let reserved = match self {
             Self::Clients => reserved,
-            Self::Metrics => reserved * 15 / 16,
-            Self::Peers => reserved / 4 * 3,
+            Self::Metrics => reserved * METRICS_RESERVED_SIXTEENTHS / 16,
+            Self::Peers => reserved / 4 * PEERS_RESERVED_QUARTERS,
         };
         // A new descriptor gets the lowest free number, so its number is a lower bound on the count
         // of open descriptors.

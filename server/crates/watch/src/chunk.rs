@@ -12,6 +12,14 @@ pub(crate) const SMALL_BYTES_MAX: usize = 4096;
 /// A chunk is built only if the memory has room for this many of its size, or a quarter of it is
 /// free. Large events that are not read thus leave room for smaller ones.
 const HEADROOM_CHUNKS: usize = 16;
+/// No chunk needs more than 1/4 of the memory for unsent events to be free.
+const HEADROOM_MAX_DIVISOR: usize = 4;
+/// The memory counts as filling once 1/4 of it is in use.
+const FILLING_DIVISOR: usize = 4;
+/// Stalled streams are evicted until at most 1/2 of the memory is in use.
+const EVICTION_TARGET_DIVISOR: usize = 2;
+/// The copies that [`UnsentChunks::detach`] makes may take 1/4 of the memory.
+const COPIES_DIVISOR: usize = 4;
 /// How many events all builders may hold together, unless one holds them all. Each takes 40 bytes,
 /// and one revision can have a million events for each of thousands of groups.
 const PARTS_MAX: usize = 256 << 10;
@@ -156,7 +164,7 @@ impl UnsentChunks {
 
     /// Whether so much memory is in use that some of it may soon have to be taken back.
     pub(crate) fn is_filling(&self) -> bool {
-        self.bytes() >= self.bytes_max / 4
+        self.bytes() >= self.bytes_max / FILLING_DIVISOR
     }
 
     /// Whether stalled streams must be evicted, because the largest chunks are refused.
@@ -166,12 +174,12 @@ impl UnsentChunks {
 
     /// Whether an eviction has freed enough.
     pub(crate) fn is_half_free(&self) -> bool {
-        self.bytes() <= self.bytes_max / 2
+        self.bytes() <= self.bytes_max / EVICTION_TARGET_DIVISOR
     }
 
     fn has_room_for(&self, bytes: usize) -> bool {
         let headroom = bytes.saturating_mul(HEADROOM_CHUNKS);
-        self.bytes() < self.bytes_max - headroom.min(self.bytes_max / 4)
+        self.bytes() < self.bytes_max - headroom.min(self.bytes_max / HEADROOM_MAX_DIVISOR)
     }
 
     /// Prepares a slice of a chunk for a connection, from which nothing can be taken back.
@@ -180,7 +188,7 @@ impl UnsentChunks {
     /// take only a quarter of the memory: thousands of stalled streams may share one chunk, and no
     /// eviction could free their copies.
     pub(crate) fn detach(&self, piece: Bytes) -> Bytes {
-        let may_copy = self.copied.load(Ordering::Relaxed) < self.bytes_max / 4;
+        let may_copy = self.copied.load(Ordering::Relaxed) < self.bytes_max / COPIES_DIVISOR;
         if !self.is_filling() || !may_copy {
             return piece;
         }

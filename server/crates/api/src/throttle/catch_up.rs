@@ -19,9 +19,11 @@ use super::pool::Connection;
 
 /// How many streams of a connection catch up at once.
 const CONCURRENCY: usize = 4;
-/// A stream that has sent nothing for this long makes room for two others. So even many streams
-/// that nobody reads delay the rest only briefly.
+/// A stream that has sent nothing for this long counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Each stalled stream allows this many more streams to be active. The number of active streams
+/// thus grows exponentially, so that even many unread streams delay the others only briefly.
+const EXTRA_STREAMS_PER_STALL: usize = 2;
 /// After this time, a stream catches up without a turn.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -45,7 +47,7 @@ impl Queue {
         let is_stalled = |sent: &&Instant| sent.elapsed() >= STALL_TIMEOUT;
         let stalled = self.active.values().filter(is_stalled).count();
 
-        while self.active.len() < CONCURRENCY + 2 * stalled
+        while self.active.len() < CONCURRENCY + EXTRA_STREAMS_PER_STALL * stalled
             && let Some((id, waker)) = self.waiting.pop_last()
         {
             self.active.insert(id, Instant::now());

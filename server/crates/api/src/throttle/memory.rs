@@ -5,7 +5,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use metastore_telemetry::metrics::process;
 use tokio::sync::Notify;
 
-use super::ThrottleOptions;
+use super::{Fraction, ThrottleOptions};
+
+/// The share of a memory limit that the process tries to stay below. The rest is for the kernel,
+/// and for what is allocated between two measurements.
+const USABLE_SHARE: Fraction = Fraction::new(7, 8);
+/// The slack, as a share of `client_bytes`. Each pool has at least this capacity, and the memory
+/// counts as overdrawn once the reservations exceed the available bytes by this much.
+const SLACK_SHARE: Fraction = Fraction::new(1, 16);
+/// Each pool also has room for at least this many requests of the largest size.
+const LARGE_REQUESTS_MIN: u64 = 4;
+/// Caps the size of those requests, so that calculations with a capacity cannot overflow.
+const LARGE_REQUESTS_BYTES_MAX: u64 = 1 << 50;
 
 /// The bytes that clients may reserve, and those that they have reserved.
 pub(crate) struct ClientMemory {
@@ -37,8 +48,12 @@ impl ClientMemory {
     pub fn capacity(&self, held: u64, headroom: u64) -> u64 {
         let others = self.reserved_bytes.load(Relaxed).saturating_sub(held);
         let left = self.available_bytes().saturating_sub(others + headroom);
-        let large_requests = self.options.receive_bytes_max.saturating_mul(4);
-        left.max(self.slack()).max(large_requests.min(1 << 50))
+        let large_requests = self
+            .options
+            .receive_bytes_max
+            .saturating_mul(LARGE_REQUESTS_MIN)
+            .min(LARGE_REQUESTS_BYTES_MAX);
+        left.max(self.slack()).max(large_requests)
     }
 
     /// Records that a reservation went from `old` to `new`.
@@ -53,7 +68,7 @@ impl ClientMemory {
     }
 
     fn slack(&self) -> u64 {
-        self.options.client_bytes / 16
+        SLACK_SHARE.of(self.options.client_bytes)
     }
 
     fn available_bytes(&self) -> u64 {
@@ -79,7 +94,9 @@ impl ClientMemory {
 
     fn observe(&self, resident: u64) {
         let unreserved = resident.saturating_sub(self.reserved_bytes.load(Relaxed));
-        let left = ceiling(self.options.hard_limit_bytes).saturating_sub(unreserved);
+        let left = USABLE_SHARE
+            .of(self.options.hard_limit_bytes)
+            .saturating_sub(unreserved);
         self.available_bytes
             .store(left.min(self.options.client_bytes), Relaxed);
     }
@@ -95,13 +112,8 @@ impl ClientMemory {
     }
 }
 
-/// The rest is for the kernel, and for what is allocated between two measurements.
-const fn ceiling(limit: u64) -> u64 {
-    limit / 8 * 7
-}
-
 fn is_near(limit: u64) -> bool {
-    process::anonymous_bytes().is_some_and(|resident| resident > ceiling(limit))
+    process::anonymous_bytes().is_some_and(|resident| resident > USABLE_SHARE.of(limit))
 }
 
 #[cfg(test)]

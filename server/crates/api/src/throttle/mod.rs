@@ -7,6 +7,7 @@
 
 mod catch_up;
 mod decoded;
+mod fraction;
 mod memory;
 mod pool;
 mod reads;
@@ -31,10 +32,12 @@ use tokio::time::{Instant, timeout_at};
 use self::catch_up::CatchUpTurns;
 pub(crate) use self::catch_up::Turn;
 pub(crate) use self::decoded::decoded_bytes;
+pub(crate) use self::fraction::Fraction;
 use self::memory::ClientMemory;
 pub(crate) use self::pool::Permit;
-use self::pool::{Connection, Pool};
+use self::pool::{Connection, ConnectionShare, Pool};
 pub(crate) use self::reads::{Read, ReadKind};
+pub(crate) use self::requests::RequestReservation;
 pub(crate) use self::responses::{ResponseSlot, STALL_TIMEOUT, hold};
 use self::writes::WriteLimit;
 pub(crate) use self::writes::{InFlight, WriteCost};
@@ -47,11 +50,38 @@ pub(crate) const ALLOWANCE_BYTES: u64 = 128 << 10;
 /// The memory of a call: the HTTP/2 stream and the task. It also covers a small request and
 /// response.
 pub(crate) const CALL_BYTES: u64 = 8 << 10;
+/// A response of up to this size is covered by [`CALL_BYTES`], and needs no reservation of its own.
+pub(crate) const SMALL_RESPONSE_BYTES_MAX: u64 = CALL_BYTES / 2;
 
 /// The memory of a stream besides its watches.
 pub(crate) const STREAM_BYTES: u64 = 7 << 10;
 /// The memory of a connection besides its calls.
 pub(crate) const CONNECTION_BYTES: usize = 16 << 10;
+
+// The headroom of a memory pool is the part of `client_bytes` that the pool must leave free. As
+// memory runs out, the pools therefore stop growing one after another, and the pool whose
+// rejections hurt most stops last: a read merely waits, and a client retries a rejected request,
+// but it gives up a rejected watch for good.
+const LIST_HEADROOM: Fraction = Fraction::new(4, 16);
+const RESPONSE_HEADROOM: Fraction = Fraction::new(2, 16);
+const REQUEST_HEADROOM: Fraction = Fraction::new(1, 16);
+const STREAM_HEADROOM: Fraction = Fraction::new(0, 16);
+
+/// The largest response, as a share of the hard limit. The rest is for the caches and the other
+/// pools.
+const RESPONSE_SHARE_MAX: Fraction = Fraction::new(5, 8);
+
+/// Point reads get this many times as many threads as other reads, because they mostly wait for the
+/// disk.
+const POINT_READ_THREAD_FACTOR: u64 = 4;
+/// The concurrent logins, and the concurrent snapshot downloads, as a multiple of the threads for
+/// reads.
+const SLOW_CALL_FACTOR: u64 = 2;
+
+/// The share of its remaining timeout that a request may spend waiting for a permit.
+const WAIT_SHARE: Fraction = Fraction::new(3, 4);
+/// Like [`WAIT_SHARE`], for long reads and snapshots, which need more time once they have a permit.
+const LONG_WORK_WAIT_SHARE: Fraction = Fraction::new(1, 2);
 
 /// How long a measurement of the memory of the process is used.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
@@ -144,33 +174,32 @@ impl Resource {
     fn pool(self, options: &ThrottleOptions, memory: &Arc<ClientMemory>) -> Arc<Pool> {
         // One more than the cores, so that a single connection can still use two of two.
         let threads = options.cores + 1;
-        let leaving = |sixteenths| {
-            let headroom = options.client_bytes / 16 * sixteenths;
-            Pool::sharing(memory, headroom, ALLOWANCE_BYTES)
+        let memory_pool = |headroom: Fraction, share: ConnectionShare| {
+            let headroom = headroom.of(options.client_bytes);
+            Pool::sharing(memory, headroom, share, ALLOWANCE_BYTES)
         };
 
         match self {
-            // The more a rejection hurts, the longer its pool gets memory. Clients end a rejected
-            // watch for good, retry a request, and merely wait for a response.
-            Self::StreamMemory => leaving(0),
-            Self::RequestMemory => leaving(1),
-            Self::ResponseMemory => leaving(2),
-            Self::ListMemory => leaving(4),
-            // These mostly wait for the disk.
-            Self::PointReads => Pool::new(4 * threads, 0),
+            // Watches are a steady load, and often all come from one connection.
+            Self::StreamMemory => memory_pool(STREAM_HEADROOM, ConnectionShare::Large),
+            Self::RequestMemory => memory_pool(REQUEST_HEADROOM, ConnectionShare::Normal),
+            Self::ResponseMemory => memory_pool(RESPONSE_HEADROOM, ConnectionShare::Normal),
+            Self::ListMemory => memory_pool(LIST_HEADROOM, ConnectionShare::Normal),
+            Self::PointReads => Pool::new(POINT_READ_THREAD_FACTOR * threads, 0),
             Self::ShortReads | Self::LongReads | Self::LeaseKeys => Pool::new(threads, 0),
             Self::Writes => Pool::new(writes::LIMIT_MIN, 0),
-            Self::Logins | Self::Snapshots => Pool::new(2 * threads, 0),
+            Self::Logins | Self::Snapshots => Pool::new(SLOW_CALL_FACTOR * threads, 0),
         }
     }
 
     /// How much of its timeout a request may spend waiting. Under overload, every request waits
     /// this long, so the rest must suffice to serve it. Otherwise all work would be wasted.
     fn wait_max(self, timeout: Duration) -> Duration {
-        match self {
-            Self::ListMemory | Self::LongReads | Self::Snapshots => timeout / 2,
-            _ => timeout / 4 * 3,
-        }
+        let share = match self {
+            Self::ListMemory | Self::LongReads | Self::Snapshots => LONG_WORK_WAIT_SHARE,
+            _ => WAIT_SHARE,
+        };
+        share.of_duration(timeout)
     }
 }
 
@@ -202,7 +231,7 @@ impl Throttle {
             memory,
             catch_up: Arc::default(),
             write_limit: WriteLimit::new(options.write_bytes_max),
-            response_bytes_max: options.hard_limit_bytes / 8 * 5,
+            response_bytes_max: RESPONSE_SHARE_MAX.of(options.hard_limit_bytes),
         });
 
         tokio::spawn(Self::follow_memory(Arc::downgrade(&throttle)));

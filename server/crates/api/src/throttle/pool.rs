@@ -14,19 +14,43 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::Fraction;
 use super::memory::ClientMemory;
 
 /// Identifies a connection by its remote address. All Unix sockets count as one connection.
 pub(crate) type Connection = Option<SocketAddr>;
 
-/// A connection may hold this many times what it leaves free.
-const CONNECTION_FACTOR: u64 = 3;
-/// The same for a pool without headroom. It has steady loads, which often come from one connection.
-const STEADY_CONNECTION_FACTOR: u64 = 7;
-/// The same for all connections from one address, unless they wait for their turn.
+/// All connections from one IP address together may fill about 15/16 of a pool: see
+/// [`State::fits`]. This does not apply to permits that the queue grants, because the queue is
+/// already fair between clients.
 const ADDRESS_FACTOR: u64 = 15;
-/// A connection that holds less than one of this many parts is exempt from its address's limit.
-const LIGHT_CONNECTION_PARTS: u64 = 256;
+/// A connection that holds at most this share of a pool is exempt from the limit of its address.
+const LIGHT_CONNECTION_SHARE: Fraction = Fraction::new(1, 256);
+/// If the first waiter in the queue does not fit, others may overtake it only if its connection
+/// already holds more than this share of the pool. Otherwise a large request could starve.
+const HEAVY_CONNECTION_SHARE: Fraction = Fraction::new(1, 8);
+/// A pool is busy once more than this share of it is in use.
+const BUSY_SHARE: Fraction = Fraction::new(1, 4);
+
+/// How much of a pool one connection may fill.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum ConnectionShare {
+    /// About 3/4 of the pool.
+    #[default]
+    Normal,
+    /// About 7/8 of the pool.
+    Large,
+}
+
+impl ConnectionShare {
+    /// The ratio of what the connection holds to what it must leave free. See [`State::fits`].
+    const fn factor(self) -> u64 {
+        match self {
+            Self::Normal => 3,
+            Self::Large => 7,
+        }
+    }
+}
 
 /// Whose share a waiting connection uses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -61,6 +85,7 @@ impl Default for Capacity {
 #[derive(Default)]
 struct State {
     capacity: Capacity,
+    connection_share: ConnectionShare,
     /// What each connection may hold even if the pool is exhausted.
     allowance: u64,
     used: u64,
@@ -89,19 +114,34 @@ struct Waiter {
 
 impl Pool {
     pub fn new(capacity: u64, allowance: u64) -> Arc<Self> {
-        Self::with_capacity(Capacity::Fixed(capacity), allowance)
+        Self::with_capacity(
+            Capacity::Fixed(capacity),
+            ConnectionShare::Normal,
+            allowance,
+        )
     }
 
     /// A pool that takes its bytes from `memory`, and leaves `headroom` of it to other pools.
-    pub fn sharing(memory: &Arc<ClientMemory>, headroom: u64, allowance: u64) -> Arc<Self> {
+    pub fn sharing(
+        memory: &Arc<ClientMemory>,
+        headroom: u64,
+        connection_share: ConnectionShare,
+        allowance: u64,
+    ) -> Arc<Self> {
         let memory = Arc::clone(memory);
-        Self::with_capacity(Capacity::Shared { memory, headroom }, allowance)
+        let capacity = Capacity::Shared { memory, headroom };
+        Self::with_capacity(capacity, connection_share, allowance)
     }
 
-    fn with_capacity(capacity: Capacity, allowance: u64) -> Arc<Self> {
+    fn with_capacity(
+        capacity: Capacity,
+        connection_share: ConnectionShare,
+        allowance: u64,
+    ) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(State {
                 capacity,
+                connection_share,
                 allowance,
                 ..State::default()
             }),
@@ -133,7 +173,7 @@ impl Pool {
     /// Whether more than a quarter is in use.
     pub fn is_busy(&self) -> bool {
         let state = self.state.lock();
-        state.used > state.capacity() / 4
+        state.used > BUSY_SHARE.of(state.capacity())
     }
 
     pub fn used(&self) -> u64 {
@@ -255,16 +295,9 @@ impl State {
         }
     }
 
-    fn connection_factor(&self) -> u64 {
-        match self.capacity {
-            Capacity::Shared { headroom: 0, .. } => STEADY_CONNECTION_FACTOR,
-            _ => CONNECTION_FACTOR,
-        }
-    }
-
     /// The most that one permit can get. A larger waiter gets this amount.
     fn amount_max(&self) -> u64 {
-        let factor = self.connection_factor();
+        let factor = self.connection_share.factor();
         (self.capacity() * factor / (factor + 1)).max(1)
     }
 
@@ -287,6 +320,22 @@ impl State {
             _ => self.held(connection),
         };
         held.saturating_add(amount) <= self.allowance
+    }
+
+    /// Whether the pool has room for `amount` more, without the connection exceeding its share.
+    fn is_within_connection_share(&self, connection: Connection, amount: u64) -> bool {
+        self.fits(
+            self.held(connection),
+            amount,
+            self.connection_share.factor(),
+        )
+    }
+
+    /// Whether the connection may take `amount` more, given what its IP address already holds. A
+    /// light connection always may, so that a flood does not lock out other programs on its host.
+    fn is_within_address_share(&self, connection: Connection, amount: u64) -> bool {
+        let is_light = self.held(connection) + amount <= LIGHT_CONNECTION_SHARE.of(self.capacity());
+        is_light || self.fits(self.held_by_address(connection), amount, ADDRESS_FACTOR)
     }
 
     /// Whether a holder of `held` may take `amount` more.
@@ -351,17 +400,15 @@ impl State {
         let mut next = None;
         for &(finish_time, connection) in &self.order {
             let (&ticket, waiter) = self.queues[&connection].waiters.first_key_value()?;
-            let held = self.held(connection);
-            if self.fits(
-                held,
-                waiter.amount.min(self.amount_max()),
-                self.connection_factor(),
-            ) {
+            let amount = waiter.amount.min(self.amount_max());
+            if self.is_within_connection_share(connection, amount) {
                 next = Some((finish_time, connection, ticket));
                 break;
             }
-            // Only a connection that already holds much is passed over, so that nobody starves.
-            if held <= self.capacity() / 8 {
+
+            let may_be_overtaken =
+                self.held(connection) > HEAVY_CONNECTION_SHARE.of(self.capacity());
+            if !may_be_overtaken {
                 break;
             }
         }
@@ -436,23 +483,30 @@ impl Permit {
             self.resize(amount);
             return true;
         }
-        let more = amount - self.amount;
 
         let mut state = self.pool.state.lock();
-        let held = state.held(self.connection);
-        let is_allowed = state.is_within_allowance(self.connection, more) || {
-            (self.has_waited || state.queues.is_empty())
-                && amount <= state.amount_max()
-                && state.fits(held, more, state.connection_factor())
-                && (held + more <= state.capacity() / LIGHT_CONNECTION_PARTS
-                    || state.fits(state.held_by_address(self.connection), more, ADDRESS_FACTOR))
-        };
-
-        if is_allowed {
-            state.change(self.connection, self.amount, amount);
-            self.amount = amount;
+        if !self.may_grow_to(&state, amount) {
+            return false;
         }
-        is_allowed
+        state.change(self.connection, self.amount, amount);
+        self.amount = amount;
+        true
+    }
+
+    /// Whether this permit may grow to `amount` right now, without going through the queue.
+    fn may_grow_to(&self, state: &State, amount: u64) -> bool {
+        let more = amount - self.amount;
+        if state.is_within_allowance(self.connection, more) {
+            return true;
+        }
+
+        let would_overtake_waiters = !self.has_waited && !state.queues.is_empty();
+        if would_overtake_waiters || amount > state.amount_max() {
+            return false;
+        }
+
+        state.is_within_connection_share(self.connection, more)
+            && state.is_within_address_share(self.connection, more)
     }
 
     /// Like [`Self::try_resize`], but one permit at a time can outgrow the pool while

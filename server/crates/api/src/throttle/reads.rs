@@ -15,12 +15,16 @@ use metastore_store::{ReadBudget, ReadError};
 use tokio::sync::oneshot;
 
 use super::{
-    ALLOWANCE_BYTES, CALL_BYTES, Client, Permit, Resource, ResponseSlot, Throttle, with_deadline,
+    ALLOWANCE_BYTES, Client, Fraction, Permit, Resource, ResponseSlot, SMALL_RESPONSE_BYTES_MAX,
+    Throttle, with_deadline,
 };
 
 /// Faster reads cost less than a thread switch, so they are always worth running inline.
 const INLINE_FREE: Duration = Duration::from_micros(50);
-/// Slower inline reads may take half of a client thread's time, in bursts of about this length.
+/// Slower inline reads delay the other connections of their thread, so they may take only half of
+/// its time: each one is charged this many times its duration.
+const INLINE_COST_FACTOR: u32 = 2;
+/// A thread stops running reads inline while it has more than this much of that charge to pay off.
 const INLINE_BURST: Duration = Duration::from_millis(5);
 /// A long read reserves memory in steps of this size.
 const RESERVE_STEP_BYTES: u64 = ALLOWANCE_BYTES;
@@ -28,6 +32,13 @@ const RESERVE_STEP_BYTES: u64 = ALLOWANCE_BYTES;
 const BYTES_PER_COST: u64 = 4096;
 /// The cost of a short read that has used up its budget.
 const OVER_BUDGET_COST: u64 = 256;
+/// A response over HTTP takes this many times its size, because the handler also holds a copy of
+/// it, and its JSON.
+const HTTP_RESPONSE_COPIES: u64 = 4;
+/// A long read that has run out of memory waits for its estimated size plus this margin.
+const ESTIMATE_MARGIN: Fraction = Fraction::new(1, 8);
+/// It also waits for at least this many times what it had read, which bounds its attempts.
+const RETRY_GROWTH_FACTOR: u64 = 2;
 
 thread_local! {
     /// When this thread will have made up for the time that it spent on inline reads.
@@ -122,14 +133,14 @@ impl Client<'_> {
             latency.record(elapsed);
         }
         if elapsed > INLINE_FREE {
-            INLINE_REPAID_AT.set(repaid_at.max(started) + 2 * elapsed);
+            INLINE_REPAID_AT.set(repaid_at.max(started) + INLINE_COST_FACTOR * elapsed);
         }
         Some(attempt)
     }
 
     /// Reserves memory for the response to a short read, or returns the bytes to wait for.
     fn try_reserve_response(&self, bytes: u64) -> Result<Option<Permit>, u64> {
-        if bytes <= CALL_BYTES / 2 {
+        if bytes <= SMALL_RESPONSE_BYTES_MAX {
             return Ok(None);
         }
         let pool = self.throttle.pool(Resource::ResponseMemory);
@@ -189,12 +200,8 @@ impl Client<'_> {
         &self,
         read: &Arc<dyn Read<T>>,
     ) -> Result<(T, Permit), RequestError> {
-        // An HTTP handler also holds a copy of the response, and its JSON.
-        let copies = if self.extensions.get::<ResponseSlot>().is_some() {
-            4
-        } else {
-            1
-        };
+        let is_http = self.extensions.get::<ResponseSlot>().is_some();
+        let copies = if is_http { HTTP_RESPONSE_COPIES } else { 1 };
         let bytes_max = self.throttle.response_bytes_max / copies;
 
         let mut memory_needed = 0;
@@ -278,8 +285,10 @@ fn attempt_long<T>(
             bytes_max >> 20
         ))),
         None if is_near_hard_limit.get() => Err(throttle.reject(Resource::ListMemory).into()),
-        // At least doubling bounds the number of attempts.
-        None => Ok(Err((expected + expected / 8).max(2 * bytes).max(1))),
+        None => {
+            let estimate = expected + ESTIMATE_MARGIN.of(expected);
+            Ok(Err(estimate.max(RETRY_GROWTH_FACTOR * bytes).max(1)))
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
+use http::Extensions;
 use http_body::Frame;
 use http_body_util::{BodyStream, StreamBody};
 use metastore_grpc::RequestBody;
@@ -13,7 +14,66 @@ use metastore_grpc::frame::PREFIX_BYTES;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{CALL_BYTES, Resource, Throttle};
+use super::{CALL_BYTES, Exempt, Permit, Resource, Throttle};
+
+/// A message of up to this size is covered by [`CALL_BYTES`].
+const SMALL_MESSAGE_BYTES_MAX: u64 = CALL_BYTES / 8;
+/// [`CALL_BYTES`] also covers this much of what decoding a message allocates.
+const SMALL_DECODED_BYTES_MAX: u64 = CALL_BYTES / 2;
+
+/// The request memory of one call. It grows in steps, as the size of the request becomes known.
+///
+/// If a `try_` method returns false, there is too little memory, and the call must be rejected.
+pub(crate) struct RequestReservation<'a> {
+    permit: Permit,
+    extensions: &'a Extensions,
+}
+
+impl<'a> RequestReservation<'a> {
+    /// Creates an empty reservation for the request with these extensions.
+    pub fn new(
+        throttle: &Throttle,
+        remote: Option<SocketAddr>,
+        extensions: &'a Extensions,
+    ) -> Self {
+        let permit = throttle.pool(Resource::RequestMemory).empty_permit(remote);
+        Self { permit, extensions }
+    }
+
+    /// Whether a message of this size needs a reservation in addition to that of its call.
+    pub const fn is_large_message(bytes: u64) -> bool {
+        bytes > SMALL_MESSAGE_BYTES_MAX
+    }
+
+    /// Reserves the fixed cost of a call.
+    pub fn try_reserve_call(&mut self) -> bool {
+        self.permit.try_resize(CALL_BYTES) || self.is_exempt()
+    }
+
+    /// Reserves memory for the call and for its encoded message.
+    pub fn try_reserve_message(&mut self, bytes: u64) -> bool {
+        self.permit.try_resize(CALL_BYTES + bytes) || self.is_exempt()
+    }
+
+    /// Releases the memory for the message, and keeps that of the call.
+    pub fn release_message(&mut self) {
+        self.permit.resize(CALL_BYTES);
+    }
+
+    /// Also reserves the `bytes` that decoding the message will allocate.
+    pub fn try_reserve_decoding(&mut self, bytes: u64) -> bool {
+        bytes <= SMALL_DECODED_BYTES_MAX || self.permit.try_resize(self.permit.amount() + bytes)
+    }
+
+    /// Returns the permit, which the call holds until it ends.
+    pub fn into_permit(self) -> Permit {
+        self.permit
+    }
+
+    fn is_exempt(&self) -> bool {
+        self.extensions.get::<Exempt>().is_some()
+    }
+}
 
 impl Throttle {
     /// Reserves memory for the largest gRPC message of `body`. Its reader keeps a buffer of that

@@ -12,13 +12,15 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tonic::Status;
 
-use super::Permit;
+use super::{Fraction, Permit};
 
 /// A response is dropped if its client reads hardly any of it for this long, while another
 /// connection waits for the memory.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Reading this much in [`STALL_TIMEOUT`] is always enough, and so is an eighth of the response.
+/// A client has not stalled if it reads this many bytes in [`STALL_TIMEOUT`].
 const PROGRESS_BYTES: u64 = 4 << 20;
+/// Nor has it stalled if it reads this share of the response in that time.
+const PROGRESS_SHARE: Fraction = Fraction::new(1, 8);
 /// The connection holds on to one chunk, which cannot be taken back.
 const CHUNK_BYTES: usize = 64 << 10;
 const DROPPED: &str =
@@ -69,7 +71,7 @@ async fn drop_if_stalled(unsent: Weak<Mutex<Option<Unsent>>>) {
         };
 
         let is_stalled = |it: &mut Unsent| {
-            let expected = PROGRESS_BYTES.min(it.memory.amount() / 8);
+            let expected = PROGRESS_BYTES.min(PROGRESS_SHARE.of(it.memory.amount()));
             std::mem::take(&mut it.sent_bytes) < expected && it.memory.is_contended()
         };
         if let Some(dropped) = unsent.lock().take_if(is_stalled) {

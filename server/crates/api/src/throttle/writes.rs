@@ -21,7 +21,9 @@ use metastore_store::ReadBudget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{CALL_BYTES, Client, Exempt, Permit, ReadKind, Resource, Throttle, with_deadline};
+use super::{
+    CALL_BYTES, Client, Exempt, Fraction, Permit, ReadKind, Resource, Throttle, with_deadline,
+};
 
 /// The cost of a request and its proposal, besides its operations. One small put costs 1.
 const PROPOSAL_COST: u64 = 5;
@@ -34,10 +36,26 @@ const KEYS_PER_COST: u64 = 4;
 const BUSY_CONNECTION_BYTES: u64 = 64 * CALL_BYTES;
 /// The lowest limit: about 10 ms of work.
 pub(super) const LIMIT_MIN: u64 = 1024;
-/// The queueing delay at which the limit stops growing.
+/// A write is slow if its latency exceeds [`ROUND_TRIPS_PER_WRITE`] times the base latency (the
+/// latency without queueing) by more than this.
 const DELAY_TARGET: Duration = Duration::from_millis(30);
-/// How often the latency without queueing is measured again, unless 100 round trips take longer.
+/// With group commit, a write also waits for the group before its own.
+const ROUND_TRIPS_PER_WRITE: u32 = 2;
+/// After a slow write, the limit drops to this share of itself.
+const DECREASE_TO: Fraction = Fraction::new(1, 2);
+/// While writes are fast and others are waiting, the limit grows by this share in each round trip.
+/// A step shows its effect only in the round after the next, so a larger step could overshoot.
+const INCREASE_BY: Fraction = Fraction::new(1, 4);
+/// Above this base latency, round trips are so rare that the limit doubles in each one instead.
+const HIGH_BASE_LATENCY: Duration = DELAY_TARGET.saturating_mul(2);
+/// With at most this cost in flight, the load is light, and writes do not queue in the log.
+const LIGHT_LOAD_COST: u64 = LIMIT_MIN / 4;
+/// The moving average of the latency under light load spans about this many samples.
+const IDLE_LATENCY_SAMPLES: u32 = 16;
+/// The base latency is measured again after this time, or after [`PROBE_ROUND_TRIPS`] round trips
+/// if those take longer.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const PROBE_ROUND_TRIPS: u32 = 100;
 
 /// What a write's request says about its cost.
 #[derive(Debug, Default)]
@@ -197,12 +215,11 @@ impl Client<'_> {
         let wait_deadline = self.timing().wait_deadline(Resource::Writes).min(timeout);
 
         let term = replication.term();
+        let has_same_leader = || replication.leader().is_some() && replication.term() == term;
         let mut wait = pin!(self.wait(Resource::Writes, cost));
         match with_deadline(Some(wait_deadline), &mut wait).await {
             Some(permit) => Ok(permit),
-            None if replication.leader().is_some() && replication.term() == term => {
-                Err(self.throttle.reject(Resource::Writes).into())
-            }
+            None if has_same_leader() => Err(self.throttle.reject(Resource::Writes).into()),
             // An election is not overload, so fail as etcd does.
             None => with_deadline(Some(timeout), wait)
                 .await
@@ -369,27 +386,32 @@ impl WriteLimit {
             used,
             has_waiters,
         } = usage();
-        if used <= LIMIT_MIN / 4 && !has_waiters {
-            state.idle_latency = (15 * state.idle_latency + latency) / 16;
+        let is_load_light = used <= LIGHT_LOAD_COST && !has_waiters;
+        if is_load_light {
+            let earlier_samples = (IDLE_LATENCY_SAMPLES - 1) * state.idle_latency;
+            state.idle_latency = (earlier_samples + latency) / IDLE_LATENCY_SAMPLES;
         }
         let base_latency = state.lowest_latency.max(state.idle_latency);
 
-        // Under constant load, only a drained queue shows the latency without queueing.
-        if now - state.probed > PROBE_INTERVAL.max(100 * base_latency) {
+        // Under constant load, the base latency shows only when the log's queue is empty. So a
+        // probe drops the limit to its minimum, which drains that queue.
+        let is_probe_due =
+            now - state.probed > PROBE_INTERVAL.max(PROBE_ROUND_TRIPS * base_latency);
+        if is_probe_due {
             state.lowest_latency = latency;
             state.probed = now;
             return Some(LIMIT_MIN);
         }
 
-        // With group commit, a write also waits for the group before its own.
-        if latency > 2 * base_latency + DELAY_TARGET {
-            return Some((limit / 2).max(LIMIT_MIN));
+        let is_slow = latency > ROUND_TRIPS_PER_WRITE * base_latency + DELAY_TARGET;
+        if is_slow {
+            return Some(DECREASE_TO.of(limit).max(LIMIT_MIN));
         }
-        // A step shows its effect only in the round after the next, so a large one can overshoot.
-        let step = if base_latency > 2 * DELAY_TARGET {
+
+        let step = if base_latency > HIGH_BASE_LATENCY {
             limit
         } else {
-            limit / 4
+            INCREASE_BY.of(limit)
         };
         has_waiters.then(|| (limit + step).min(self.limit_max))
     }

@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 const ENTRIES_MAX: usize = 2048;
 /// Maximum total size, so that large lists cannot exhaust memory.
 const BYTES_MAX: usize = 64 << 20;
+/// A larger response is not cached, because it would evict many others.
+const RESPONSE_BYTES_MAX: usize = BYTES_MAX / 64;
 const UNBOUNDED_END: &[u8] = b"\0";
 
 /// A key, or a range of keys, in etcd's `key`/`range_end` form.
@@ -173,7 +175,7 @@ impl PendingRead<'_> {
         let is_stale = state.reads.get(&self.id).is_none_or(|read| read.1);
         let revision = self.cache_key.revision;
         let is_compacted = revision != 0 && revision < state.compact_revision;
-        if !is_stale && !is_compacted && response.len() <= BYTES_MAX / 64 {
+        if !is_stale && !is_compacted && response.len() <= RESPONSE_BYTES_MAX {
             state.insert(self.cache_key.clone(), response.clone());
         }
     }
