@@ -31,7 +31,6 @@ if [ -z "${BIN_DIR:-}" ]; then
     done
     .ci/scripts/portability.sh libraries "$target/static-libraries"
     RUSTFLAGS+=" -L native=$target/static-libraries"
-    export CARGO_PROFILE_RELEASE_LTO=thin
     say "building $METASTORE_GIT_SHA"
     # The age crate embeds SOURCE_DATE_EPOCH, and cargo does not rebuild it when the variable
     # changes.
