@@ -24,14 +24,17 @@ output=$target/qualify
 # Each run has its own binaries, so that starting one does not disturb another.
 unpacked=$output/run-$$
 
-# Each part, and its command.
+# This test once reported a non-linearizable history: see docs/design/testing.md.
+repeat_robustness="SUITES=robustness TESTS='^TestEtcdPutDeleteLease\$' tests/conformance/repeat.sh"
+
+# Each part, and its command. The results show the command, so a reader must be able to type it.
 parts=(
-    'conformance: keep_failure make conformance'
-    'kubernetes-integration: keep_failure make conformance SUITES=kubernetes'
+    'conformance: make conformance'
+    'kubernetes-integration: make conformance SUITES=kubernetes'
     'seeds: make simulate SEEDS=500 PROFILE=dev'
     'endurance: make e2e SUITE=endurance DURATION=60m'
-    'robustness: robustness 50'
-    'robustness-busy: with_busy_cores robustness 50'
+    "robustness: $repeat_robustness 50"
+    "robustness-busy: $repeat_robustness --busy 50"
     'operator: make e2e SUITE=operator JOBS=2 TIMEOUT_FACTOR=2'
     'operator-ipv6: make e2e SUITE=operator PARTS=core IP_FAMILY=ipv6 TIMEOUT_FACTOR=2'
     'operator-chaos: make e2e SUITE=operator PARTS=chaos TIMEOUT_FACTOR=2'
@@ -59,30 +62,6 @@ parts+=(
     'bench-large-store-etcd: make bench SUITE=large-store ARGUMENTS=etcd'
     'bench-overload: make bench SUITE=overload'
     'bench-overload-cpu: make bench SUITE=overload ARGUMENTS="--etcd= --cpu-limit 0.5"'
-)
-
-# keep_failure COMMAND…: keeps what a failed conformance run has saved, which the next one deletes.
-keep_failure() {
-    "$@" && return
-    cp -r "$target/conformance/results" "$output/failed-$(date +%s)"
-    return 1
-}
-
-# robustness RUNS: repeats the test that once reported a history that was not linearizable.
-robustness() {
-    local failures=0
-    for _ in $(seq "$1"); do
-        keep_failure make conformance SUITES=robustness TESTS='^TestEtcdPutDeleteLease$' ||
-            failures=$((failures + 1))
-    done
-    say "$failures of $1 runs failed"
-    [ "$failures" = 0 ]
-}
-
-with_busy_cores() (
-    trap 'kill $(jobs -p)' EXIT
-    for _ in $(seq "$(nproc)"); do yes >/dev/null & done
-    "$@"
 )
 
 # Some parts compile the work tree, and others read target/dist, so neither may change during a run.
@@ -130,8 +109,8 @@ replace_section() {
 
 # record PART COMMAND RESULT MINUTES
 record() {
-    local log=$output/$1.log page conditions
-    conditions="\`$2\` on commit $commit, $(date -I), with $(nproc) cores."
+    local log=$output/$1.log page conditions brief table
+    conditions="Measured with \`$2\` on $(date -I), at commit $commit, on $(nproc) cores."
     sed -i "/^| $1 |/d" "$results"
     echo "| $1 | \`$2\` | $commit | $(date -I) | $4 | $3 |" >>"$results"
     [[ $1 == bench* && $3 == passed ]] && grep -q '^|' "$log" || return 0
@@ -143,8 +122,9 @@ record() {
     case $1 in
     bench)
         for page in README.md docs/design/performance.md; do
-            printf '%s\n\n%s\n' "$(awk -f tests/bench/summary.awk "$log")" "$conditions" |
-                replace_section "$page" summary
+            if [ "$page" = README.md ]; then brief=1; else brief=0; fi
+            table=$(awk -v brief="$brief" -f tests/bench/summary.awk "$log")
+            printf '%s\n\n%s\n' "$table" "$conditions" | replace_section "$page" summary
             "$(.ci/scripts/tool.sh rumdl)" fmt --silent "$page"
         done
         ;;
@@ -188,6 +168,10 @@ for part in "${parts[@]}"; do
         result='not run: no Docker'
     else
         (eval "$command") &>"$output/$name.log" || { result=failed && failed+=("$name"); }
+    fi
+    # The next conformance run deletes what a failed one has saved.
+    if [[ $result == failed && $command == 'make conformance'* ]]; then
+        cp -r "$target/conformance/results" "$output/failed-$(date +%s)" || true
     fi
     check_candidate
     (flock 9 && record "$name" "$command" "$result" $(((SECONDS + 30) / 60))) 9>"$output/lock"
