@@ -11,7 +11,7 @@ set datafile separator ","
 set style data lines
 
 faults = "slow-syncs-leader frozen-disk-follower starved-leader"
-array titles = ["The leader's syncs take 400 ms", "A follower's disk is frozen", "The leader is starved"]
+array titles = ["The leader's syncs take 400 ms", "A follower's disk is frozen", "The leader gets 5 % of a CPU"]
 do for [i = 1:3] {
     samples = ARG1 . "/" . word(faults, i)
     set title titles[i]

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures one operator with many clusters, on three local nodes. Needs root.
 #
-#   tests/bench/fleet.sh [CLUSTERS]   default: 100. Choose as many as the machine carries
+#   tests/bench/fleet.sh [CLUSTERS]   default: 100. Choose as many as the machine can run
 #
 # This is the part `fleet` of the operator's end-to-end suite, with optimised binaries.
 set -euo pipefail

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# `make bench SUITE=overload`: one client floods a member of three, each limited to 512 MiB, while
-# another client measures what it gets. Fails if MetaStore misses a target. Needs root for cgroups.
+# `make bench SUITE=overload`: one client floods one of three members, each limited to 512 MiB,
+# while another client measures its own latency and errors. Fails if MetaStore misses a target.
+# Needs root for cgroups.
 #
 #   tests/bench/overload.sh --only 'lists|txns'        only these floods
 #   tests/bench/overload.sh --flood-connections 50     the flood uses many connections

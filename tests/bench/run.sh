@@ -5,7 +5,7 @@
 #   tests/bench/run.sh cacher [OPTION…]     the same through the watch cache of Kubernetes
 #   tests/bench/run.sh overload [OPTION…]   the same while one client floods a member
 #   tests/bench/run.sh capacity [OPTION…]   the largest steady loads that each server holds
-#   tests/bench/run.sh degraded [OPTION…]   what clients see while one machine is sick
+#   tests/bench/run.sh degraded [OPTION…]   what clients see while one member is degraded
 #   tests/bench/run.sh degraded-control-plane   what kube-apiserver sees while disks are slow
 #   tests/bench/run.sh archiver [PART]      the cost of the history archiver
 #   tests/bench/run.sh fleet [CLUSTERS]     the cost of a hundred clusters under one operator

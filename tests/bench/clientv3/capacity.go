@@ -46,7 +46,7 @@ var (
 	leasesSource []byte
 )
 
-// steadyLoad is something of which a member holds many.
+// steadyLoad is a kind of long-lived load, such as connections, watches or leases.
 type steadyLoad struct {
 	name  string
 	first int
@@ -83,7 +83,7 @@ var steadyLoads = []steadyLoad{
 
 // compareCapacity prints a Markdown table.
 func compareCapacity(servers []server, namePattern *regexp.Regexp) {
-	fmt.Println("| Load | etcd | MetaStore | Ratio | MetaStore's peak, MiB | What ended MetaStore's search |\n|---|--:|--:|--:|--:|---|")
+	fmt.Println("| Load | etcd | MetaStore | Ratio | MetaStore's peak RSS, MiB | Why MetaStore's run ended |\n|---|--:|--:|--:|--:|---|")
 	for _, load := range steadyLoads {
 		if !namePattern.MatchString(load.name) {
 			continue
@@ -132,7 +132,7 @@ func findCapacity(s server, load steadyLoad, sizeMax int) (held int, peak float6
 	log.Printf("%s holds %d %s", s.name, held, load.name)
 
 	if end == nil {
-		end = fmt.Errorf("nothing, at %d times etcd's figure", capacityFactorMax)
+		end = fmt.Errorf("no failure: stopped at %d times etcd's figure", capacityFactorMax)
 	}
 	return held, peak, end
 }
@@ -252,7 +252,8 @@ func slowLists(c *cluster) func(int, int) {
 	}
 }
 
-// external runs a program that reads each size from a line, and responds with "ok" or an error.
+// external generates a load with a client in another language. The client reads each new size from
+// a line of its input, and responds with "ok" or an error.
 func external(runner, file string, source []byte) func(*cluster) func(int, int) {
 	return func(c *cluster) func(int, int) {
 		path := filepath.Join(c.dir, file)

@@ -29,15 +29,16 @@ const (
 	proxyAddress = "127.0.0.9"
 )
 
-// machineFault is a fault of one machine, which is that of the first member.
+// machineFault is a fault that is injected into the first member's machine.
 type machineFault struct {
 	name  string
 	roles []string
-	// grace is the time in which the cluster must have reacted. With 0, it must not react.
+	// grace is the time within which the cluster must have reacted. With 0, it must not react.
 	grace time.Duration
-	// movesLeader means that the member must hand over, and only the clients of the others count.
+	// movesLeader means that the member must transfer leadership. It keeps serving its clients, so
+	// only requests to the other members are measured.
 	movesLeader bool
-	// inject starts the fault, and returns what ends it.
+	// inject starts the fault, and returns a function that ends it.
 	inject func(*machine) (heal func())
 }
 
@@ -60,12 +61,12 @@ const busyMachine = "busy-machine"
 
 // The measures of the degraded benchmark, and MetaStore's targets for them.
 var (
-	addedLatency   = row{"p90 above the usual, after the grace period", "ms"}
+	addedLatency   = row{"added p90, after the grace period", "ms"}
 	worstLatency   = row{"p90 of the worst five seconds after the grace period", "ms"}
 	lateFailures   = row{"failed requests after the grace period", ""}
 	ledFor         = row{"stays the leader for", "s"}
 	lostData       = row{"writes, events and leases lost", ""}
-	falseReactions = row{"elections and withdrawals", ""}
+	falseReactions = row{"false alarms (elections, or a member that stopped serving)", ""}
 
 	degradedTargets = map[row]float64{addedLatency: 20, worstLatency: 1000, lateFailures: 0, ledFor: 30, lostData: 0, falseReactions: 0}
 )
@@ -217,7 +218,7 @@ func (m *machine) throttleDisk() func() {
 	}
 }
 
-// starve lets the member run for 20 of every 420 ms.
+// starve gives the member about 5% of a CPU: it is paused for 400 ms after every 20 ms.
 func (m *machine) starve() func() {
 	var isHealed atomic.Bool
 	var group sync.WaitGroup
@@ -384,13 +385,13 @@ func (c *cluster) degrade(name string, s machineFault, isLeader bool) {
 		heal()
 		faultyClient := c.connectTo(m.faulty)
 		retry(c, func(ctx context.Context) (any, error) { return faultyClient.Put(ctx, "rejoined", "") })
-		c.report(row{"rejoins after", "s"}, time.Since(end).Seconds())
+		c.report(row{"recovery time after the fault", "s"}, time.Since(end).Seconds())
 	})
 	requests.inFlight.Wait()
 
 	usualP50, usualP90, _ := requests.between(created, created.Add(healthyPeriod))
 	p50, p90, failures := requests.between(begin.Add(s.grace), end)
-	c.report(row{"usual p50", "ms"}, usualP50)
+	c.report(row{"p50 before the fault", "ms"}, usualP50)
 	c.report(row{"p50 after the grace period", "ms"}, p50)
 	if s.name != busyMachine {
 		c.report(addedLatency, max(0, p90-usualP90))
@@ -447,7 +448,8 @@ func (m *machine) observeFault(s machineFault) {
 	}
 }
 
-// observeData holds a lease and a watch. The result counts what is missing in the end.
+// observeData keeps a lease alive and watches all writes. It returns a function that counts the
+// acknowledged writes that were not stored or not watched, plus one if the lease has expired.
 func (c *cluster) observeData(client *clientv3.Client) func(acknowledged []string) float64 {
 	lease := must(client.Grant(c.ctx, 2*leaseSeconds)).ID
 	renewals, renewed := must(client.KeepAlive(c.ctx, lease)), time.Now()

@@ -119,7 +119,7 @@ func (e *endurance) partition(m *member, outage time.Duration) {
 	iptables("--flush")
 }
 
-// replaceMember is replace. The new member's corruption counter starts at zero.
+// replaceMember replaces a member, and expects the new member's corruption counter to be zero.
 func (e *endurance) replaceMember(m *member) {
 	e.replace(m)
 	delete(e.expectedCorruptions, m)

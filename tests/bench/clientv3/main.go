@@ -32,7 +32,7 @@ var (
 	overload         = flag.Bool("overload", false, "run floods instead of the workloads; use tests/bench/overload.sh")
 	floodConnections = flag.Int("flood-connections", 1, "with -overload: connections of the flooding client")
 
-	degraded      = flag.Bool("degraded", false, "make one machine sick instead of running the workloads; use tests/bench/degraded.sh")
+	degraded      = flag.Bool("degraded", false, "inject faults into one member instead of running the workloads; use tests/bench/degraded.sh")
 	faultDuration = flag.Duration("fault-duration", time.Minute, "with -degraded: length of each fault")
 
 	capacityClients = flag.String("capacity", "", "find the largest steady loads, with the client libraries in this directory; use tests/bench/capacity.sh")

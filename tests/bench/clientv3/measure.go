@@ -135,7 +135,7 @@ func (c *cluster) measureCPU(measure string, count, clients int, operation func(
 	c.report(row{measure, "CPU ms"}, milliseconds(c.settle()-before)/float64(count))
 }
 
-// measureRequests is measureCPU that also reports the throughput and the latency.
+// measureRequests works like measureCPU, but also reports the throughput and the latency.
 func (c *cluster) measureRequests(measure string, count, clients int, request func(i int)) {
 	starts, latencies := make([]time.Time, count), make([]float64, count)
 	c.measureCPU(measure, count, clients, func(i int) {

@@ -119,17 +119,17 @@ var (
 var (
 	leasesLost  = row{"leases lost", ""}
 	elections   = row{"elections", ""}
-	failures    = row{"others' failed requests", ""}
-	slowestP99  = row{"others' worst p99", "ms"}
-	watchLag    = row{"others' watch lag", "ms"}
-	throughLost = row{"flood's throughput lost", "%"}
-	drainTime   = row{"busy after the flood", "ms"}
+	failures    = row{"other client's failed requests", ""}
+	slowestP99  = row{"other client's worst p99", "ms"}
+	watchLag    = row{"other client's longest watch lag", "ms"}
+	throughLost = row{"flooding client's loss of throughput", "%"}
+	drainTime   = row{"time until idle after the flood", "ms"}
 
 	overloadTargets = map[row]float64{leasesLost: 0, elections: 0, failures: 0, slowestP99: 500, watchLag: 1000, throughLost: 100 * 2.0 / 3, drainTime: 2000}
 )
 
-// missesTarget tells whether MetaStore's median is over its target. Under a CPU limit, only
-// stability is promised.
+// missesTarget reports whether MetaStore's figure is over its target. Under a CPU limit, only lost
+// leases and elections count.
 func missesTarget(r row, etcd, metastore float64) bool {
 	if target, ok := degradedTargets[r]; ok {
 		return metastore > target
@@ -170,7 +170,7 @@ func (c *cluster) overload(f flood, onLeader bool) {
 	c.report(leasesLost, map[bool]float64{true: 1}[alive.TTL < 0])
 	c.report(elections, float64(alive.RaftTerm-term))
 	c.report(throughLost, max(0, 100-100*served/sustainable))
-	c.report(row{"flood served", "1/s"}, served)
+	c.report(row{"flooding client's throughput", "1/s"}, served)
 }
 
 // measureDrain reports how long the members together stay above a quarter of a core.
