@@ -214,7 +214,7 @@ async fn hashes_equal_etcds_while_compactions_run() {
 }
 
 /// What a member logs after a successful self-check of a large store.
-const SELF_CHECK_PASSED: &str = "a quorum has this member's hash";
+const SELF_CHECK_PASSED: &str = "self-check passed";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]

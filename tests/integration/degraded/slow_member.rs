@@ -268,7 +268,7 @@ async fn a_starved_leader_hands_over() {
             assert_eq!(status.into_inner().is_slow, with_slowness);
         }
 
-        wait_for_log(member, &["is slow: its peers wait"]).await;
+        wait_for_log(member, &["is slow: the round trip from its peers"]).await;
         wait_for_log(member, &["transferred leadership because"]).await;
         assert_eq!(member.metric("metastore_slow_leader_transfers_total"), 1.0);
         assert_eq!(

@@ -357,7 +357,11 @@ async fn a_client_that_stops_reading_does_not_end_the_watches_of_others() {
             put_and_receive().await;
         }
 
-        wait_for_log(&member, &["ended watch streams whose clients have stopped"]).await;
+        wait_for_log(
+            &member,
+            &["closed watch streams whose clients have stopped"],
+        )
+        .await;
         put_and_receive().await;
 
         // An event as large as the unread ones fits only once their memory has been taken back.

@@ -73,7 +73,10 @@ impl FatalReporter {
 
     pub(crate) fn report(&self, message: String) {
         if !self.reported.swap(true, Ordering::AcqRel) {
-            tracing::error!(message, "consensus failed");
+            tracing::error!(
+                message,
+                "consensus failed with a fatal error; this member must exit"
+            );
             self.handler.on_fatal_error(message);
         }
     }
@@ -734,7 +737,10 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             // An error would stop openraft, and all members build their snapshots at about the same
             // time. It ignores a snapshot without a position instead.
             Err(error) => {
-                tracing::error!(%error, "cannot build a snapshot; keeping the log, and will retry");
+                tracing::error!(
+                    %error,
+                    "cannot build a snapshot, so the Raft log is not purged yet; will retry"
+                );
                 tokio::time::sleep(SNAPSHOT_RETRY_DELAY).await;
                 to_openraft_snapshot(SnapshotFiles {
                     applied: AppliedState::default(),

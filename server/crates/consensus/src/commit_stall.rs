@@ -115,7 +115,8 @@ pub(crate) async fn step_down(
     };
     tracing::warn!(
         term,
-        "stepping down: a quorum responds to heartbeats, but appends fail"
+        "stepping down as leader: a quorum responds to heartbeats, but log entries cannot be \
+         replicated to it"
     );
     contact.delay_election(options.election_timeout * CAMPAIGN_DELAY_ELECTION_TIMEOUTS);
     // Pretend that the candidate's last entry is from the next term, because openraft only votes

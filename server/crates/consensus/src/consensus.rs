@@ -778,7 +778,7 @@ impl Consensus {
             log.close();
         });
         if cleanup.await.is_err() {
-            tracing::error!("cannot close the log");
+            tracing::error!("cannot close the Raft log");
         }
     }
 }

@@ -321,7 +321,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
             position(log_id),
             Box::new(|result| {
                 if let Err(error) = result {
-                    tracing::error!(%error, "cannot purge the log");
+                    tracing::error!(%error, "cannot purge the Raft log");
                 }
             }),
         );

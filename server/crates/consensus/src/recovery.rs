@@ -192,13 +192,21 @@ impl RecoveryGate {
         if let Err(AppendError::HigherVote(vote)) = response {
             // Keeping the higher vote is safe. The next append response reports it, and the leader
             // steps down.
-            tracing::info!(%vote, "this member has a newer vote than the confirmed leader");
+            tracing::info!(
+                %vote,
+                "this member has a newer vote than the leader that is helping it to recover lost \
+                 log entries; that leader will step down"
+            );
         }
 
         self.wait_durable().await?;
         if !self.can_acknowledge_leader() {
             let target = confirmation.last_log.map(log_id_from_message).map(position);
-            tracing::info!(until = ?target, "a quorum has confirmed the leader; catching up");
+            tracing::info!(
+                until = ?target,
+                "a quorum has confirmed the leader; this member is now recovering its lost log \
+                 entries from that leader"
+            );
             self.transition(Some(Recovery::CatchingUp(target))).await;
         }
         Ok(())

@@ -203,7 +203,8 @@ impl EngineDirectory {
         let live = self.generation()?.unwrap_or(0);
         if !generations.is_empty() && !generations.contains(&live) {
             return Err(EngineError::Corrupt(format!(
-                "{} has the generations {generations:?}, but not the live one, {live}",
+                "{} has the subdirectories {generations:?}, but the store should be in the \
+                 subdirectory {live}",
                 store.display()
             )));
         }

@@ -165,7 +165,8 @@ impl Health {
         let path = member_directory.join(FILE_NAME);
         let stored = metadata_file::read::<HealthRecord>(&path).map_err(|error| {
             let advice =
-                "the member cannot know whether it may vote; replace the member, or restore a snapshot";
+                "without this file, the member cannot know whether it has lost log entries, so \
+                 it cannot vote safely; replace the member, or restore a snapshot";
             io::Error::new(error.kind(), format!("{error}: {advice}"))
         })?;
         let record = stored.clone().unwrap_or_else(|| HealthRecord {
@@ -214,7 +215,10 @@ impl Health {
     /// memory.
     pub(crate) fn update_best_effort(&self, change: impl FnOnce(&mut HealthRecord)) {
         if let Err(error) = self.update(change) {
-            tracing::warn!(%error, "cannot record the state of the storage");
+            tracing::warn!(
+                %error,
+                "cannot write health.json, which records corruption and repairs"
+            );
         }
     }
 
@@ -444,7 +448,10 @@ impl Health {
             }
         });
         if let Err(error) = &recorded {
-            tracing::error!(%error, "cannot record the state of the storage");
+            tracing::error!(
+                %error,
+                "cannot write health.json, which records corruption and repairs"
+            );
         }
         recorded.is_ok()
     }

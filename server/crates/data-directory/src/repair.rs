@@ -50,8 +50,9 @@ pub enum RepairError {
 
 const FORCE_NEW_CLUSTER_ADVICE: &str = "--force-new-cluster would make the corrupt data the only copy: start without that option so that this member \
     repairs itself, use the option on an intact member, or salvage the data with `metastoreutl recover`";
-const WAL_DIRECTORY_ADVICE: &str = "start with the previous --wal-dir, and mount its volume; to have the log rebuilt from the other \
-    members, create the WAL directory with an empty file named `lock` in it";
+const WAL_DIRECTORY_ADVICE: &str = "start with the previous --wal-dir, and mount its volume; or, \
+    to rebuild the log from the other members, create the WAL directory with an empty file named \
+    `lock` in it";
 
 /// One of the `open` functions of [`RaftLog`].
 pub type OpenLog = fn(Arc<dyn Disk>, &Path, LogIdentity, LogOptions) -> Result<RaftLog, LogError>;

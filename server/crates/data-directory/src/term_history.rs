@@ -44,7 +44,9 @@ impl TermHistory {
     pub fn read(engine: &dyn Engine) -> Result<Self, EngineError> {
         let row = engine.get_row(Table::Meta, TERM_HISTORY_KEY)?;
         Self::decode(row.unwrap_or_default()).map_err(|error| {
-            EngineError::Corrupt(format!("the stored terms are damaged ({error})"))
+            EngineError::Corrupt(format!(
+                "the stored history of Raft terms is damaged ({error})"
+            ))
         })
     }
 

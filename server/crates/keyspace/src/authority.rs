@@ -181,7 +181,11 @@ impl Keyspace {
                 Ok(_) => {}
                 // Harmless: the mirror also picks up the change from the source.
                 Err(error) => {
-                    tracing::debug!(%error, "failed to replay a forwarded change locally");
+                    tracing::debug!(
+                        %error,
+                        "failed to apply a change locally after forwarding it to the source \
+                         cluster"
+                    );
                 }
             }
         }
@@ -351,8 +355,9 @@ fn check_not_behind(
         return Ok(());
     }
     Err(RequestError::Unknown(format!(
-        "the request has reached a cluster at revision {revision_before}, but the source was \
-         already at {mirrored_revision}: check this member's --mirror-endpoints"
+        "the request was forwarded to a cluster at revision {revision_before}, which cannot be \
+         the source cluster, because the source was already at revision {mirrored_revision}: \
+         check this member's --mirror-endpoints"
     )))
 }
 

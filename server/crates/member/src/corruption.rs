@@ -169,7 +169,7 @@ impl Member {
         if !peers.is_empty() && !peers.iter().any(is_comparable) {
             tracing::warn!(
                 "the initial corruption check has nothing to compare with, because each peer is \
-                 unreachable or has another compact revision"
+                 unreachable or has a different compact revision"
             );
         }
 
@@ -473,7 +473,7 @@ fn evaluate_self_check(
 
     for peer in peers {
         let difference = match peer {
-            Err(RequestError::Etcd(EtcdError::FutureRev)) => format!("have no revision {at}"),
+            Err(RequestError::Etcd(EtcdError::FutureRev)) => format!("do not have revision {at}"),
             Ok(peer) if peer.revision > revision => {
                 format!("are ahead of this member's revision {revision}")
             }
@@ -556,7 +556,11 @@ pub async fn check_self_periodically(member: Arc<Member>) {
         delay = match outcome {
             Ok(SelfCheck::Equal) => {
                 if passed.is_some() {
-                    tracing::info!(?hash_time, next_in = ?long_delay, "a quorum has this member's hash");
+                    tracing::info!(
+                        ?hash_time,
+                        next_in = ?long_delay,
+                        "self-check passed: this member's data has the same hash as a quorum's"
+                    );
                 }
                 checked_index = index;
                 long_delay
@@ -571,8 +575,9 @@ pub async fn check_self_periodically(member: Arc<Member>) {
             Ok(SelfCheck::NoQuorumAgrees) => {
                 METRICS.hash_mismatches.inc();
                 tracing::error!(
-                    "the members have diverged, and no quorum agrees: compare them with `endpoint hashkv \
-                     --cluster`, and replace the corrupt members or restore a snapshot"
+                    "the members have diverged, and no quorum agrees on the hash of the data: \
+                     compare them with `metastorectl endpoint hashkv --cluster`, and replace the \
+                     corrupt members or restore a snapshot"
                 );
                 long_delay
             }

@@ -58,8 +58,8 @@ async fn check_log_files(member: &Arc<Member>) {
 
     tracing::error!(
         file = %path.display(),
-        "a file of the Raft log was deleted, truncated or replaced; taking a snapshot instead. \
-         Keep clean-up jobs away from the data directory"
+        "a file of the Raft log was deleted, truncated or replaced; taking a snapshot, so that \
+         the file is no longer needed. Keep clean-up jobs away from the data directory"
     );
     event(
         Level::Error,

@@ -152,9 +152,9 @@ pub const NEWER_COMMAND: &str = "a newer version wrote this command";
 
 /// The way back after a committed entry has stopped a member. The error passes through Raft as
 /// text.
-pub const CANNOT_APPLY_ADVICE: &str = "If the other members run, replace this one. If all of them fail \
-    at this entry, keep their data directories, run `metastoreutl recover` on all of them, and \
-    restore the snapshot that it writes";
+pub const CANNOT_APPLY_ADVICE: &str = "If the other members are running, replace this member. If \
+    all members fail at this entry, keep their data directories, run `metastoreutl recover` on \
+    all of them, and restore the snapshot that it writes";
 
 /// Why this member cannot accept a command.
 #[derive(Debug, thiserror::Error)]

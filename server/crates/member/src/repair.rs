@@ -141,7 +141,10 @@ pub fn prepare_restart(
     if corruption.is_some_and(|corruption| corruption.kind == CorruptionKind::Log)
         && let Some(Err(error)) = state_machine.map(StateMachine::persist)
     {
-        tracing::warn!(%error, "cannot save the applied entries before the restart");
+        tracing::warn!(
+            %error,
+            "cannot write the applied entries to disk before restarting to repair the Raft log"
+        );
     }
 
     // The restart would keep --force-new-cluster, and remove the other members again.
@@ -326,7 +329,10 @@ impl Member {
             }
         }
         if let Err(error) = self.health.record_purged_log() {
-            tracing::warn!(%error, "cannot record the state of the storage");
+            tracing::warn!(
+                %error,
+                "cannot write health.json, which records corruption and repairs"
+            );
         }
         // A scrub ends at damage in the log, before it has verified the snapshot.
         self.health.request_scrub();

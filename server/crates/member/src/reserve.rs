@@ -50,7 +50,8 @@ pub fn release_if_needed(member_directory: &Path) {
     {
         tracing::warn!(
             "free-bytes" = free,
-            "the disk is nearly full: using its reserve; delete keys and compact, or enlarge the disk"
+            "the disk is nearly full: deleted the reserve file to make room for this start; \
+             delete keys and compact, or enlarge the disk"
         );
     }
 }
@@ -82,7 +83,10 @@ fn watch_disk(member_directory: &Path, is_low: &watch::Sender<bool>) {
     while !is_low.is_closed() {
         let now = replenish(member_directory).unwrap_or_else(|error| {
             if !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!(%error, "cannot reserve disk space");
+                tracing::warn!(
+                    %error,
+                    "cannot create the reserve file, which lets this member start on a full disk"
+                );
             }
             false
         });

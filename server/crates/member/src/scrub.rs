@@ -204,7 +204,10 @@ impl Member {
         let directories =
             parents.flat_map(|parent| quarantine_directories(&self.health, parent, include_latest));
         for directory in directories.collect::<Vec<_>>() {
-            tracing::warn!(directory = %directory.display(), "removing quarantined files");
+            tracing::warn!(
+                directory = %directory.display(),
+                "removing quarantined files, which a storage repair had moved aside"
+            );
             let removal = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(directory));
             if let Ok(Err(error)) = removal.await {
                 tracing::warn!(%error, "cannot remove quarantined files");

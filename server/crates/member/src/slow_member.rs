@@ -200,15 +200,18 @@ fn publish(member: &Member, verdict: &Verdict) {
     let was_stalled = member.storage_stall.borrow().is_some();
     match (was_stalled, &verdict.storage_stall) {
         (false, Some(evidence)) => {
-            let text = format!("cannot serve, and sends its clients elsewhere: {evidence}");
+            let text = format!(
+                "cannot serve clients because its storage has stalled, and is disconnecting them \
+                 so that they use other members: {evidence}"
+            );
             announce(Level::Error, text);
             member.storage_stall.send_replace(Some(StorageStall {
                 since: Instant::now(),
-                reason: format!("this member cannot serve: {evidence}"),
+                reason: format!("this member cannot serve clients: {evidence}"),
             }));
         }
         (true, None) => {
-            announce(Level::Info, "serves clients again".to_owned());
+            announce(Level::Info, "is serving clients again".to_owned());
             member.storage_stall.send_replace(None);
         }
         _ => {}

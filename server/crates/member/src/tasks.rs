@@ -109,7 +109,11 @@ pub fn start_threads(
     spawn_watch_thread("watch-catch-up", |member| {
         while let Err(error) = member.keyspace.hub().run_catch_up() {
             member.health.report_if_corruption(&error);
-            tracing::warn!(%error, "cannot read the history; ending the watch streams that need it");
+            tracing::warn!(
+                %error,
+                "cannot read past revisions from the store; closing the watch streams that need \
+                 them"
+            );
         }
         Ok(())
     })?;
@@ -133,7 +137,11 @@ async fn propose_until_done(member: &Arc<Member>, request: Request, what: &str) 
     while !member.replication.is_stopping() {
         match member.propose(request.clone()).await {
             Ok(_) => return,
-            Err(error) => tracing::warn!(%error, what, "failed to propose, will try again"),
+            Err(error) => tracing::warn!(
+                %error,
+                what,
+                "failed to propose an internal request; will retry"
+            ),
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -240,7 +248,11 @@ async fn abort_stale_rollback(member: &Member, term: Term) {
                 ..CutoverStep::default()
             });
             if let Err(error) = keyspace.propose_locally(abort, &Credentials::None).await {
-                tracing::warn!(%error, "failed to abort the rollback, writes remain blocked; will retry");
+                tracing::warn!(
+                    %error,
+                    "failed to abort the live migration rollback that a previous leader started, \
+                     so writes remain blocked; will retry"
+                );
             }
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -328,7 +340,7 @@ pub async fn set_root_password(member: &Member, password: &str) {
     while !member.replication.is_stopping() {
         match member.keyspace.set_root_password(password).await {
             Ok(true) => {
-                tracing::warn!("set the root password from --root-password-file");
+                tracing::warn!("changed the root password to the one in --root-password-file");
                 return;
             }
             Ok(false) => return,
@@ -397,7 +409,8 @@ async fn evict_stalled_watches(member: Arc<Member>) {
         if let streams @ 1.. = hub.evict_stalled_streams(started.elapsed()) {
             tracing::warn!(
                 streams,
-                "ended watch streams whose clients have stopped reading, because memory is short"
+                "closed watch streams whose clients have stopped reading, because their unread \
+                 events use too much memory"
             );
         }
     }

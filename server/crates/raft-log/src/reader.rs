@@ -115,7 +115,7 @@ pub(crate) fn read(
     if let Some((last, end)) = files.last().zip(synced_end)
         && end.sequence > last.sequence
     {
-        let reason = "the segment after it is missing".to_owned();
+        let reason = "the next segment file is missing".to_owned();
         let length = file_length(&*last.file, &last.path)?;
         visit(Item::Damage(Damage {
             is_in_last_write: true,

@@ -60,7 +60,7 @@ impl SalvagedEntry {
             return Err(LogError::corrupt(
                 &self.segment,
                 offset,
-                "two reads gave different data",
+                "an entry returned different data when it was read again",
             ));
         }
         Ok(payload.into())

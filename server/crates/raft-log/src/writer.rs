@@ -703,7 +703,10 @@ impl Writer {
                 Ok(Ok(())) => self.spare_ready = true,
                 // Not fatal yet: the next rotation retries.
                 Ok(Err(error)) => {
-                    tracing::warn!("cannot prepare a segment: {}", error.full_message());
+                    tracing::warn!(
+                        "raft log: cannot preallocate the next segment file: {}",
+                        error.full_message()
+                    );
                 }
                 Err(_) => tracing::warn!("raft log: the thread that prepares segments panicked"),
             }

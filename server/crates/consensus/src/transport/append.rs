@@ -369,7 +369,8 @@ impl PeerLink {
                     tracing::warn!(
                         peer = format_args!("{:x}", self.member),
                         %conflict,
-                        "a member is recovering log entries that it has lost"
+                        "a peer has lost log entries that it had acknowledged; replicating them \
+                         again"
                     );
                     self.reset_matched();
                 }

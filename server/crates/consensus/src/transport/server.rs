@@ -149,16 +149,23 @@ impl PeerServer {
     fn validate_hello(&self, hello: &peer::Hello) -> (peer::Rejection, String) {
         let identity = self.dialer.identity;
         if hello.protocol != PROTOCOL_VERSION {
-            let reason = format!("this member speaks protocol {PROTOCOL_VERSION}");
+            let reason =
+                format!("the dialed member uses version {PROTOCOL_VERSION} of the peer protocol");
             (peer::Rejection::Protocol, reason)
         } else if hello.cluster_id != identity.cluster_id {
-            let reason = format!("this is cluster {:x}", identity.cluster_id);
+            let reason = format!(
+                "the dialed member belongs to cluster {:x}",
+                identity.cluster_id
+            );
             (peer::Rejection::Cluster, reason)
         } else if self.dialer.resolver.is_removed(MemberId(hello.sender)) {
             let reason = format!("member {:x} was removed", hello.sender);
             (peer::Rejection::Removed, reason)
         } else if hello.target != identity.member_id {
-            let reason = format!("this is member {:x}", identity.member_id);
+            let reason = format!(
+                "the dialed address belongs to member {:x}",
+                identity.member_id
+            );
             (peer::Rejection::Target, reason)
         } else if peer::Channel::try_from(hello.channel).is_err() {
             (peer::Rejection::Protocol, "unknown channel".into())

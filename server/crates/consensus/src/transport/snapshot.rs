@@ -256,7 +256,9 @@ impl SnapshotService {
         // An installation in progress is not cancelled.
         let guard = tokio::time::timeout(KEEPALIVE_INTERVAL, self.receive_lock.lock()).await;
         let Ok(_guard) = guard else {
-            let busy = peer::snapshot_response::Result::Failed("receiving another snapshot".into());
+            let busy = peer::snapshot_response::Result::Failed(
+                "the member is busy receiving another snapshot".into(),
+            );
             let _ = respond(&mut connection, busy).await;
             return;
         };
@@ -270,8 +272,8 @@ impl SnapshotService {
                 tracing::error!(
                     sender = format_args!("{sender:x}"),
                     %error,
-                    "rejected a corrupt snapshot; the sender is now scrubbing its store; if the scrub finds no \
-                     corruption, replace this member's disk"
+                    "rejected a corrupt snapshot; the sender is now checking its own store with \
+                     a scrub; if the scrub finds no corruption, replace this member's disk"
                 );
                 peer::snapshot_response::Result::Corrupt(error.to_string())
             }

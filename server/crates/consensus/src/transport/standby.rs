@@ -167,8 +167,8 @@ impl IdleConnections {
         tracing::warn!(
             "remote-peer-id" = format_args!("{:x}", self.member),
             error,
-            "cannot dial a peer, so sending to it over connections that it has opened: check its \
-             peer URL, the firewall and both members' peer certificates"
+            "cannot dial a peer, so this member uses connections that the peer has opened: check \
+             the peer's URL, the firewall and both members' peer certificates"
         );
     }
 }

@@ -66,9 +66,9 @@ enum ReasonToStay {
 impl fmt::Display for ReasonToStay {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            Self::ChosenWhileSlow => "as the leadership was moved to it while it was slow",
-            Self::LoadHasRisen => "as its load has risen, and would follow the leadership",
-            Self::PreviousLeaderWasSlow => "as the previous leader was slow, too",
+            Self::ChosenWhileSlow => "the leadership was moved to it while it was slow",
+            Self::LoadHasRisen => "its load has risen, and would slow down any other leader too",
+            Self::PreviousLeaderWasSlow => "the previous leader was slow too",
         })
     }
 }
@@ -136,7 +136,9 @@ impl PeerDelayDetector {
         };
 
         Some(match episode.reason_to_stay {
-            Some(reason) if is_leader => format!("{evidence}; it stays the leader, {reason}"),
+            Some(reason) if is_leader => {
+                format!("{evidence}; it stays the leader because {reason}")
+            }
             _ => evidence.clone(),
         })
     }
@@ -190,7 +192,7 @@ impl PeerDelayDetector {
         }
 
         Some(format!(
-            "its peers wait {} ms longer for it than they used to, and {} ms for each other",
+            "the round trip from its peers is {} ms above baseline; between the peers it is {} ms",
             delay.as_millis(),
             between_peers.as_millis()
         ))

@@ -202,7 +202,8 @@ impl StorageStallDetector {
         }
 
         Some(format!(
-            "it is waiting for its storage, which recently took {} ms, against {} ms on its peers",
+            "it is waiting for its storage, where an operation has recently taken {} ms, \
+             compared with {} ms on its peers",
             self.longest_recent_delay().as_millis(),
             quorum_delay.as_millis()
         ))
