@@ -153,7 +153,8 @@ impl Recorder<'_> {
                                     Some(last) => last.events.extend(events),
                                     None => file.changes.push(Changes { after_ms: file.complete_ms, until_ms, events }),
                                 }
-            idle_ticks = 0; self.idle_timeout = IDLE_TIMEOUT;
+                                idle_ticks = 0;
+                                self.idle_timeout = IDLE_TIMEOUT;
                             }
                             Some((requested_ms, header, not_fenced)) = polls.next() => {
                                 let header = header?;
