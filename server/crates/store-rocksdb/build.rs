@@ -1,7 +1,8 @@
 //! Links the RocksDB that `build-rocksdb.sh` keeps in the user's cache.
 //!
-//! `.cargo/config.toml` keeps `librocksdb-sys` from compiling its own. The library is chosen here,
-//! by the profile, so no variable or file can put the unoptimised one into a release build.
+//! `.cargo/config.toml` prevents `librocksdb-sys` from compiling its own copy of RocksDB. This
+//! script chooses the library by Cargo's profile, so that no environment variable or configuration
+//! file can put the unoptimised library into a release build.
 
 use std::env;
 use std::error::Error;

@@ -715,7 +715,7 @@ pub struct SnapshotBuilder {
     state_machine: Arc<dyn StateMachine>,
     counters: Arc<Counters>,
     building_snapshot: Arc<AtomicBool>,
-    /// False for a snapshot that only serves to purge the log.
+    /// Whether a failed build is fatal. False if the snapshot is only needed to purge the log.
     is_required: bool,
 }
 
@@ -734,8 +734,9 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                 to_openraft_snapshot(files)
             }
             Err(error) if self.is_required => Err(error),
-            // An error would stop openraft, and all members build their snapshots at about the same
-            // time. It ignores a snapshot without a position instead.
+            // Returning an error would stop openraft. That could stop the whole cluster, because
+            // all members build their snapshots at about the same time. So return a snapshot
+            // without a position, which openraft ignores.
             Err(error) => {
                 tracing::error!(
                     %error,

@@ -26,8 +26,8 @@ impl StorageSpace {
 
     /// The log's size limit while a follower is catching up. `log_bytes_max` is its usual limit.
     ///
-    /// The free space shrinks as the log grows, so a log that is as large as the free space has
-    /// taken half of what was available to it.
+    /// The limit is capped at the free disk space. Since that space shrinks as the log grows, the
+    /// log stops growing once it uses half of the space that was available to it.
     pub(crate) fn catch_up_log_bytes_max(self, log_bytes_max: u64) -> u64 {
         let useful_bytes = log_bytes_max
             .max(self.store_bytes)

@@ -570,18 +570,20 @@ impl Consensus {
         self.inner.log.abandon_lost_segments()
     }
 
-    /// Replaces all present files of the log with a snapshot, once their entries are applied.
+    /// Starts a new log segment. The existing segments are deleted once their entries have been
+    /// applied and a snapshot covers them.
     pub fn abandon_all_segments(&self) {
         self.inner.log.abandon_all_segments();
     }
 
-    /// Whether abandoned files of the log have not been replaced yet.
+    /// Whether any abandoned log segment is still waiting for a snapshot to replace it.
     pub fn has_abandoned_segments(&self) -> bool {
         self.inner.log.has_abandoned_segments()
     }
 
-    /// The end of the durable log, if this member is a leader that has committed in its term. That
-    /// log has every entry that was committed up to this term, even if the quorum is lost by now.
+    /// The end of the durable log, if this member is a leader that has committed in its term. Such
+    /// a log contains every entry that was committed up to this term, even if the leader has since
+    /// lost its quorum.
     pub async fn leader_log_end(&self) -> Option<LogPosition> {
         let inner = &*self.inner;
         let role = inner.leadership.role();

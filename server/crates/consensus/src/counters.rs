@@ -209,11 +209,12 @@ pub struct CounterValues {
     pub entries_appended: u64,
     /// Appends, votes and truncations that were passed to the log.
     pub log_writes_started: u64,
-    /// Those of them that are durable, or have failed. They finish in order.
+    /// How many of the started log writes have become durable or have failed. Writes finish in
+    /// order.
     pub log_writes_finished: u64,
     /// Leader changes seen.
     pub leader_changes: u64,
-    /// How often a leader has asked this member to take over.
+    /// How many leadership transfer requests this member has received.
     pub transfers_received: u64,
     /// Read index rounds started for linearizable reads.
     pub read_index_rounds: u64,

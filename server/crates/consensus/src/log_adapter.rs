@@ -108,8 +108,9 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         Ok(entries)
     }
 
-    /// Returns a vote from before the restart as uncommitted. Otherwise a follower would reject all
-    /// candidates for a whole leader lease, to protect lease reads, which we do not use.
+    /// Returns a vote from before the restart as uncommitted. With a committed vote, openraft would
+    /// make a restarted follower reject all candidates for a whole leader lease. That rule protects
+    /// lease reads, which we do not use.
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {
         let is_recent = self.has_saved_vote.load(Ordering::Relaxed);
         Ok(self.stored_vote()?.map(|vote| RaftVote {

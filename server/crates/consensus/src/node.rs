@@ -484,8 +484,8 @@ fn start_state_machine_adapter(
     }
 }
 
-/// Checks that the log continues the store, and fast-forwards a log that is behind it. Returns the
-/// record of the storage's health.
+/// Checks that no entries are missing between the store and the log, and fast-forwards a log that
+/// is behind it. Returns the record of the storage's health.
 fn prepare_storage(
     options: &ConsensusOptions,
     log: &dyn EntryLog,
@@ -643,7 +643,8 @@ impl PeriodicWork {
             is_leader, term, ..
         } = self.leadership.role();
 
-        // A member that is not the leader also takes the requests, and so discards them.
+        // Take the requests in any case, so that they are discarded if this member is not the
+        // leader.
         let recovering_peers = self.peers.take_recovering();
         if !is_leader {
             return;

@@ -396,8 +396,9 @@ impl EngineDirectory {
             }
         }
 
-        // Without a successor, this is no half-removed snapshot, and may be the only copy of the
-        // data.
+        // A snapshot without a marker is normally one whose removal was interrupted. But if there
+        // is no complete snapshot, it may be the only copy of the data, so try to rebuild its
+        // marker.
         let has_successor = newest.is_some();
         for directory in unmarked {
             if has_successor {

@@ -1,7 +1,8 @@
 //! Stops a member whose directories are replaced while it runs, for example by a restore.
 //!
 //! The Raft log and RocksDB create and delete files by path, so they would damage the new
-//! directory. So would an orderly shutdown, which flushes the store.
+//! directory. A graceful shutdown would damage it too, because it flushes the store. The member
+//! therefore exits immediately.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -41,7 +42,8 @@ fn find(path: &Path, directory: &File) -> Found {
     match (fs::metadata(path), directory.metadata()) {
         (Ok(now), Ok(open)) if (now.dev(), now.ino()) != (open.dev(), open.ino()) => Found::Another,
         (Err(error), _) if error.kind() == io::ErrorKind::NotFound => Found::Nothing,
-        // Other errors prove nothing. A write reports them if they persist.
+        // Other errors do not show that the directory is gone. If they persist, a write reports
+        // them.
         _ => Found::Same,
     }
 }

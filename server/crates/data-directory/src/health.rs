@@ -37,9 +37,11 @@ pub struct Corruption {
     pub reason: String,
     /// Whether the damage is confirmed. Never [`State::Intact`].
     pub state: State,
-    /// Tells this detection from earlier ones: the value of [`HealthStats::detections`].
+    /// Distinguishes this detection from earlier ones. It is the value of
+    /// [`HealthStats::detections`].
     number: u64,
-    /// Why the previous process restarted. Without it, the member first tries to run.
+    /// Why the previous process restarted itself. If this is `None`, the member first tries to run
+    /// with its files as they are.
     restart: Option<Restart>,
     /// Whether a process that started after the detection has failed too.
     has_failed_after_restart: bool,
@@ -242,7 +244,10 @@ impl Health {
 
         let mut is_new = false;
         self.update_best_effort(|record| {
-            // A suspicion must not hide, or be confirmed by, the failures of another part.
+            // Only one corruption is recorded. A report replaces it if the report is more severe,
+            // or if it concerns a different kind and the recorded corruption is not confirmed yet.
+            // An unconfirmed corruption must neither hide failures of another kind, nor be
+            // confirmed by them.
             is_new = record.corruption.as_ref().is_none_or(|known| {
                 known.kind < kind || known.kind != kind && known.state != State::Damaged
             });
@@ -395,7 +400,8 @@ impl Health {
             tracing::info!(kind = ?CorruptionKind::Store, "finished storage repair");
             event(Level::Info, "Storage repaired".to_owned());
         }
-        // The record of the store may have hidden damage in the log.
+        // Only the most severe corruption is recorded, so the store's corruption may have hidden
+        // damage in the log.
         self.request_scrub();
     }
 
@@ -428,14 +434,16 @@ impl Health {
         });
     }
 
-    /// Records that this process ends. Returns whether it must restart, which it does not if it
-    /// failed for a reason other than a read, or if the record cannot be written.
+    /// Records that this process is about to exit, and returns whether it must restart itself.
+    /// Returns false if the process failed for a reason other than a failed read, or if the record
+    /// cannot be written.
     pub fn record_restart(&self, restart: Restart) -> bool {
         if restart == Restart::Failed {
             if self.last_failure.lock().is_none() {
                 return false;
             }
-            // Running was a verification of what the previous process suspected.
+            // This process has failed on a read too, which counts as a failed verification of the
+            // corruption that the previous process suspected.
             self.record_failed_verification(self.inherited.as_ref());
         }
 
@@ -456,8 +464,8 @@ impl Health {
         recorded.is_ok()
     }
 
-    /// Why the previous process restarted. Only one start gets the reason, so a member that is
-    /// killed while it waits for a repair tries its files again.
+    /// Why the previous process restarted. The reason is returned to only one start, so a member
+    /// that is killed while it waits for a repair tries its files again.
     pub fn take_restart(&self) -> Option<Restart> {
         let mut restart = None;
         self.update_best_effort(|record| {
@@ -564,7 +572,7 @@ impl StorageHealth for Health {
 
     fn set_recovery(&self, recovery: Option<Recovery>) {
         let record = &mut *self.record.lock();
-        // Receivers cannot read the record before it has the change.
+        // Notifying first is safe: receivers need the lock to read the record.
         self.changes.send_replace(());
         let Some(recovery) = recovery else {
             if let Some(repair) = record.repair.take() {

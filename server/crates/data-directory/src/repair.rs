@@ -267,7 +267,7 @@ impl Storage {
             reason,
             "starting storage repair; purging the applied part of the log"
         );
-        // A single member's vote cannot conflict with another.
+        // A single member can safely lose its vote, because there is no other candidate.
         let needs_vote = tail.may_lack_vote() && !self.health.peers().is_empty();
         if needs_vote {
             self.record_lost_entries(reason.to_owned(), RepairStep::AwaitConfirmation)?;
@@ -284,7 +284,8 @@ impl Storage {
         Ok(true)
     }
 
-    /// Builds a verified snapshot, if the log is intact after it. Returns that part of the log.
+    /// If all entries after the store's applied position are intact, builds a verified snapshot at
+    /// that position and returns those entries.
     fn cover_damage(&self, engines: &EngineDirectory) -> Result<Option<Tail>, RepairError> {
         let engine = engines.open()?;
         let Some(applied) = decode_row(engine.get_row(Table::Meta, APPLIED_KEY)?)?.position else {
@@ -299,7 +300,7 @@ impl Storage {
         Ok(tail)
     }
 
-    /// Commits to receiving the lost part of the log from a leader.
+    /// Durably records the decision to receive the lost part of the log from a leader.
     ///
     /// # Errors
     /// An I/O error if the repair cannot be recorded. Nothing has changed.
@@ -342,7 +343,8 @@ impl Storage {
         })
     }
 
-    /// Commits to replacing the damaged files. [`Storage::open`] then moves the files.
+    /// Durably records the decision to replace the damaged files. [`Storage::open`] then moves the
+    /// files.
     ///
     /// # Errors
     /// An I/O error if the repair cannot be recorded. Nothing has changed.

@@ -15,8 +15,8 @@
 use metastore_raft_log::LogPosition;
 use serde::{Deserialize, Serialize};
 
-/// How many verifications in a row must fail with `EIO` to confirm damage. An outage of a volume
-/// looks like a bad sector, but ends.
+/// How many verifications in a row must fail with `EIO` to confirm damage. A temporary outage of a
+/// volume causes the same error as a bad sector, so one failure is not enough.
 const IO_ERRORS_MAX: u32 = 10;
 /// How long a member that has failed waits for a leader before it tries its own files again.
 const WAIT_ELECTION_TIMEOUTS: u32 = 10;
@@ -29,7 +29,8 @@ pub enum CorruptionKind {
     Log,
     /// The store's files, or the tables that it derives from its records.
     Store,
-    /// The store's hash differs from the quorum's, which is therefore known to have better data.
+    /// The store's hash differs from the hash that a quorum agrees on, so the quorum is known to
+    /// have better data.
     Hash,
 }
 
@@ -92,7 +93,7 @@ pub enum LogCondition {
     Incomplete,
 }
 
-/// The report of another member that leads, and has committed in its term.
+/// The report of another member that is the leader, and has committed an entry in its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leader {
     /// Whether a quorum has just confirmed its leadership.
@@ -137,7 +138,8 @@ pub struct RepairSource {
 impl RepairSource {
     /// What this report means for a `member` that has stopped.
     pub fn for_stopped(&self, member: u64) -> Others {
-        // Of two voters, the leader has no quorum while the other one is stopped.
+        // In a cluster of two voters, the leader cannot have a quorum while the other voter is
+        // stopped.
         let is_confirmed = self.leader.has_quorum || self.voters.len() == 2;
         Others {
             leader: Some(self.leader),
@@ -146,14 +148,16 @@ impl RepairSource {
     }
 }
 
-/// Whether a damaged `member` can count on another `voter` that responds. Damaged members take
-/// turns, lowest ID first. Until its turn, each keeps its log and votes.
+/// Whether a responsive `voter` will stay available while the damaged `member` repairs itself.
+///
+/// Damaged members repair themselves one at a time, lowest ID first. So a damaged voter with a
+/// higher ID counts as available: until its turn, it keeps its log and continues to vote.
 pub const fn is_available(member: u64, voter: u64, is_intact: bool) -> bool {
     is_intact || voter > member
 }
 
-/// Whether the `available` voters form a quorum without `member`. Of two voters, the other one is
-/// enough, because waiting would never help.
+/// Whether the `available` voters form a quorum without `member`. In a cluster of two voters, it is
+/// enough that the other voter is available, because that voter can never form a quorum by itself.
 pub fn can_spare(member: u64, voters: &[u64], available: &[u64]) -> bool {
     let others = voters.iter().filter(|id| **id != member);
     let needed = others.clone().count().min(voters.len() / 2 + 1);
@@ -179,7 +183,7 @@ pub enum Restart {
     ForRepair,
 }
 
-/// Where the member's process is.
+/// The stage that the member's process is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// It takes part in Raft.
@@ -205,7 +209,7 @@ pub struct Situation {
     pub has_peers: bool,
     /// Whether the member has started too many repairs recently.
     pub is_rate_limited: bool,
-    /// Where the process is.
+    /// The stage that the process is in.
     pub stage: Stage,
     /// The condition of the log.
     pub log: LogCondition,
@@ -215,12 +219,14 @@ pub struct Situation {
     pub lacks_local_copy: bool,
     /// `None` until the other voters have been asked.
     pub others: Option<Others>,
-    /// For how many election timeouts a stopped member has had no prospect of a repair.
+    /// For how many election timeouts a stopped member has been waiting to be repaired. Stays
+    /// `None` as long as the member has waited only for the leader's scrub.
     pub waited: Option<u32>,
 }
 
 impl Situation {
-    /// Records that a stopped member has waited for `obstacle`, and for `election_timeouts` in all.
+    /// Records that a stopped member is waiting because of `obstacle`, and has waited for
+    /// `election_timeouts` in total.
     pub fn record_wait(&mut self, obstacle: Obstacle, election_timeouts: u32) {
         if obstacle != Obstacle::UnverifiedLeader || self.waited.is_some() {
             self.waited = Some(election_timeouts);
@@ -263,7 +269,7 @@ pub enum Obstacle {
     NoPeers,
     /// It has started too many repairs recently.
     FailingDisk,
-    /// No other member leads and has all committed entries.
+    /// There is no leader with intact storage and all committed entries.
     NoLeader,
     /// The leader is still verifying its storage.
     UnverifiedLeader,
@@ -317,7 +323,8 @@ fn while_running(situation: &Situation) -> Action {
     match (situation.kind, situation.others) {
         (CorruptionKind::Log, _) if situation.lacks_space => Action::Wait(Obstacle::NoSpace),
         (CorruptionKind::Log, _) => Action::PurgeLog,
-        // A single member serves what it can read, and might not start again.
+        // A single member keeps serving what it can read, because it might not be able to start
+        // again.
         _ if !situation.has_peers => Action::Wait(Obstacle::NoPeers),
         (_, None) => Action::AskOthers,
         (_, Some(others)) if !others.can_spare => Action::Wait(Obstacle::Needed),
@@ -365,7 +372,8 @@ fn while_stopped(situation: &Situation) -> Action {
             Ok(()) if is_voluntary && kind == CorruptionKind::Store && !others.can_spare => {
                 Action::Wait(Obstacle::Needed)
             }
-            // The outage that left the cluster without a leader may be over for this member too.
+            // This member had to wait, so an outage may have hit all members. The outage may now be
+            // over for this member too, so try the files again before replacing them.
             Ok(()) if waited.is_some() => Action::Run,
             Ok(()) => Action::Replace,
         },

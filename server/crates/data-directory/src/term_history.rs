@@ -111,8 +111,8 @@ impl TermHistory {
     }
 }
 
-/// A number that the same entry of another history does not have. A command that was imported from
-/// etcd has none.
+/// A random number that distinguishes this command from the entry at the same position in another
+/// history. Returns `None` for a command that was imported from etcd.
 pub fn fingerprint(command: &Command) -> Option<u64> {
     (command.origin_member != 0).then_some(command.request_id)
 }

@@ -110,7 +110,8 @@ impl Keyspace {
         let timeout = self.replication.request_timeout();
         let mirror = &self.state.mirror;
         loop {
-            // Read before the stage, so that this is a revision of the source.
+            // Read the revision before the stage. If the stage is then still `Mirroring`, the
+            // revision is known to come from the source cluster.
             let mirrored_revision = self.reader().revision();
             match mirror.stage() {
                 None | Some(Stage::Authoritative) => return Ok(None),
@@ -213,8 +214,8 @@ impl Keyspace {
     }
 
     /// Like [`Keyspace::linearize`], for a check that precedes a write to this cluster's own log.
-    /// Returns false if the source cluster is authoritative. Like a write, it outlasts a change of
-    /// the leader.
+    /// Returns false if the source cluster is authoritative. Like a write, it does not fail when
+    /// the leader changes.
     ///
     /// # Errors
     /// `request timed out`. Safe to retry.
@@ -343,8 +344,9 @@ impl Keyspace {
     }
 }
 
-/// Rejects a response that the source cannot have sent. Its revision would count as mirrored at
-/// once, although the write went to a copy of the source.
+/// Rejects a response that the source cannot have sent, because its revision is older than what has
+/// already been mirrored. The write then went to another cluster, such as a copy of the source.
+/// Without this check, the write would count as mirrored at once.
 fn check_not_behind(
     (output, revision): &(CommandOutput, i64),
     mirrored_revision: i64,

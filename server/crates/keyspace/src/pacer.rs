@@ -14,7 +14,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub enum HashPace {
     /// As fast as possible.
     Full,
-    /// Only half of the time. Unlike a rate in bytes, this suits both slow and fast disks.
+    /// The work runs 50 % of the time. Unlike a rate in bytes, this suits both slow and fast disks.
     Background,
 }
 
@@ -34,7 +34,8 @@ impl Pacer {
         }
     }
 
-    /// Call this after each small step. At the end of a burst, it sleeps for as long as that took.
+    /// Call this after each small step. At the end of a burst, it sleeps for as long as the burst
+    /// took.
     pub fn pause_if_due(&self) {
         if self.pace == HashPace::Full {
             return;

@@ -43,8 +43,9 @@ const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A self-check reads all keys on every member, so the interval is at least this multiple of the
 /// hashing time.
 const SELF_CHECK_DELAY_FACTOR: u32 = 500;
-/// If hashing takes longer than this, a restart does not bring the next self-check forward.
-/// Otherwise a rolling restart of three members would read a large store nine times.
+/// If hashing takes longer than this, the time of the next self-check is persisted, so that a
+/// restart does not trigger an early check. Otherwise a rolling restart of three members would read
+/// a large store nine times.
 const COSTLY_HASH_TIME: Duration = Duration::from_secs(2);
 
 struct PeerHash {
@@ -55,8 +56,9 @@ struct PeerHash {
 impl Member {
     /// Hashes a revision on this member and on its peers, for a periodic check.
     ///
-    /// Hashes are only comparable at the same compact revision. So all members begin together: on a
-    /// large store, there would always be a compaction before the first hash has finished.
+    /// Hashes are only comparable at the same compact revision. So all members start hashing at the
+    /// same time. If the peers started after this member had finished, a large store would always
+    /// have been compacted in between.
     async fn all_hashes(&self, revision: i64) -> (Result<HashKv, RequestError>, Vec<PeerHash>) {
         let applied_index = self.applied_index().saturating_sub(1);
         let pace = HashPace::Background;
@@ -275,7 +277,8 @@ impl Member {
             others.map(|id| self.peer_hash(*id, revision, applied_index, pace, NO_TIMEOUT));
         let (local, hashes) = tokio::join!(local, futures::future::join_all(hashes));
 
-        // Even if the local hash has failed, the peers have done their work. The retry must wait.
+        // Even if the local hash has failed, the peers have spent time on hashing, so the retry
+        // must be delayed.
         *hash_time = started.elapsed();
         let (local, work_time) = local?;
         *hash_time = work_time;
@@ -531,7 +534,7 @@ pub async fn check_self_periodically(member: Arc<Member>) {
             continue;
         }
 
-        // After a mismatch, a repair is waiting for the second check.
+        // After a mismatch, run the second check at full speed, because the repair depends on it.
         let is_repeated = std::mem::take(&mut saw_mismatch);
         let pace = if is_repeated {
             HashPace::Full

@@ -37,7 +37,7 @@ pub(crate) async fn monitor_log_files(member: Arc<Member>) {
     }
 }
 
-/// Also reports how much room the log has.
+/// Checks the log's files once. Also reports to consensus how much disk space is left for the log.
 async fn check_log_files(member: &Arc<Member>) {
     let check = spawn_blocking({
         let member = Arc::clone(member);
@@ -65,7 +65,8 @@ async fn check_log_files(member: &Arc<Member>) {
         Level::Error,
         "A file of the Raft log was deleted, truncated or replaced".to_owned(),
     );
-    // The snapshot has to wait until all entries of the file are committed.
+    // Flush the store now, because the snapshot is delayed until all entries in the file are
+    // committed.
     flush(member).await;
 }
 

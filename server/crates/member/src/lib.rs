@@ -138,7 +138,8 @@ pub struct Member {
     pub ready: tokio::sync::watch::Sender<bool>,
     /// Changes when the leader announces this member's removal. The removal may still fail.
     pub removal_announced: tokio::sync::watch::Sender<()>,
-    /// Set while the member cannot serve, and its clients must use the others.
+    /// Set while this member's storage is stalled. The member does not serve clients during that
+    /// time.
     pub storage_stall: tokio::sync::watch::Sender<Option<StorageStall>>,
     /// The evidence, while the peers wait much longer for this member than for each other.
     peer_delay: parking_lot::Mutex<Option<String>>,
@@ -150,8 +151,8 @@ pub struct Member {
 /// text.
 pub const NEWER_COMMAND: &str = "a newer version wrote this command";
 
-/// The way back after a committed entry has stopped a member. The error passes through Raft as
-/// text.
+/// Tells the administrator how to recover when a member cannot apply a committed entry. The error
+/// passes through Raft as text.
 pub const CANNOT_APPLY_ADVICE: &str = "If the other members are running, replace this member. If \
     all members fail at this entry, keep their data directories, run `metastoreutl recover` on \
     all of them, and restore the snapshot that it writes";

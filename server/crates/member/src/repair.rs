@@ -4,7 +4,8 @@
 //! wait_until_repair_is_due ─► stop consensus ─► prepare_restart ─► exec ─► repair_before_start
 //! ```
 //!
-//! A member that fails to start or continue because of a read also enters at `prepare_restart`.
+//! If a failed read keeps a member from starting or from continuing, the same sequence begins at
+//! `prepare_restart`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,14 +34,16 @@ use crate::{Member, StateMachine, durability};
 
 /// How often the health record of damaged storage is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The same for intact storage, only to retry a failed write of the record.
+/// How often the health record of intact storage is polled. That is only needed to retry a failed
+/// write of the record.
 const INTACT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay between verifications and between attempts to start a repair, in election timeouts. It
 /// leaves time for the election that follows a failed leadership transfer.
 const RETRY_ELECTION_TIMEOUTS: u32 = 3;
-/// How often a stopped member repeats why it waits, in election timeouts.
+/// How often a stopped member logs why its repair cannot begin, in election timeouts.
 const WARNING_ELECTION_TIMEOUTS: u32 = 10;
-/// How long a leader's scrub vouches for its storage. It spans the damaged member's restart.
+/// For how many election timeouts a leader's storage counts as verified after a clean scrub. This
+/// must be long enough for the damaged member to restart.
 const VERIFIED_ELECTION_TIMEOUTS: u32 = 30;
 /// How long a leader waits for its followers to catch up before it reports them as lagging.
 const CATCH_UP_ELECTION_TIMEOUTS: u32 = 2;
@@ -76,7 +79,9 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
                 Ok(()) = status.changed() => {}
             }
         }
-        // A failed read may be about to stop this member. A clean scrub would cancel its restart.
+        // Wait before scrubbing, because a failed read may be about to stop this member. A clean
+        // scrub would clear the recorded failure, and the member would then exit instead of
+        // restarting.
         if !replication.sleep(POLL_INTERVAL).await {
             break;
         }
@@ -136,18 +141,20 @@ pub fn prepare_restart(
     state_machine: Option<&StateMachine>,
     restart: Restart,
 ) -> bool {
-    // The next process can purge only the damaged entries that it finds applied.
+    // The next process can purge damaged log entries only if the store on disk has applied them, so
+    // persist the store first.
     let corruption = storage.health.corruption();
     if corruption.is_some_and(|corruption| corruption.kind == CorruptionKind::Log)
         && let Some(Err(error)) = state_machine.map(StateMachine::persist)
     {
         tracing::warn!(
             %error,
-            "cannot write the applied entries to disk before restarting to repair the Raft log"
+            "cannot write the applied entries to disk before the restart that repairs the Raft log"
         );
     }
 
-    // The restart would keep --force-new-cluster, and remove the other members again.
+    // Never restart with --force-new-cluster: the new process would get the same flag, and would
+    // remove the other members again.
     storage.health.record_restart(restart) && !storage.force_new_cluster
 }
 
@@ -255,7 +262,8 @@ pub fn repair_source_timeout(election_timeout: Duration) -> Duration {
     2 * (CATCH_UP_ELECTION_TIMEOUTS + 1) * election_timeout
 }
 
-/// A disk that reports errors gets time to come back.
+/// The delay before the next verification. It is longer once a verification has failed with an I/O
+/// error, to give an unavailable volume time to return.
 fn verification_delay(state: State, election_timeout: Duration) -> Duration {
     if state == State::Suspect(0) {
         election_timeout / 10
@@ -308,8 +316,9 @@ impl Member {
                 .is_some_and(|space| space.free < HEADROOM_BYTES)
     }
 
-    /// Has a snapshot replace the files of the log, as when one of them is deleted. The scrub that
-    /// confirmed their damage has verified the store.
+    /// Replaces the damaged log files with a snapshot, in the same way as when a log file has been
+    /// deleted. The store is known to be intact, because the scrub that confirmed the damage
+    /// verified the store first.
     async fn purge_log(&self, reason: &str) {
         tracing::warn!(
             reason,
@@ -317,13 +326,13 @@ impl Member {
         );
         let consensus = &self.replication.consensus;
         consensus.abandon_all_segments();
-        // The snapshot has to wait until all entries are committed.
+        // Flush the store now, because the snapshot is delayed until all entries are committed.
         if self.options.use_os_threads {
             durability::flush(self).await;
         }
 
         while consensus.has_abandoned_segments() {
-            // More severe damage takes over.
+            // Give up if the store is corrupt too, because that needs a different repair.
             if self.health.is_store_corrupt() || !self.replication.sleep(POLL_INTERVAL).await {
                 return;
             }
@@ -334,12 +343,13 @@ impl Member {
                 "cannot write health.json, which records corruption and repairs"
             );
         }
-        // A scrub ends at damage in the log, before it has verified the snapshot.
+        // The previous scrub stopped at the damage in the log, so it has not verified the snapshot.
         self.health.request_scrub();
     }
 
-    /// The storage problem because of which clients should use another member, if there is one.
-    /// A damaged member that can run stays in service unless another voter has intact storage.
+    /// Returns this member's storage problem, if clients should use another member because of it. A
+    /// damaged member that can still run keeps serving clients, unless another voter has intact
+    /// storage.
     pub async fn reason_to_avoid(&self) -> Option<String> {
         let problem = self.health.problem()?;
         if self.health.recovery().is_some() {
@@ -354,7 +364,8 @@ impl Member {
             .map(|id| self.member_status(id))
             .collect();
 
-        // A voter that needs a snapshot may never get one, since damaged members send none.
+        // Do not count a voter that needs a snapshot to catch up. It may never get one, because
+        // damaged members do not send snapshots.
         let purged = consensus.log_state().purged.map(|purged| purged.index.0);
         let can_serve = statuses.any(async |status| {
             status.is_ok_and(|status| {
@@ -369,7 +380,7 @@ impl Member {
         (can_serve == Ok(true)).then_some(problem)
     }
 
-    /// Whether a member responds, and reports neither corruption nor a repair. The operator goes by
+    /// Whether a member responds, and reports neither corruption nor a repair. The operator uses
     /// the same report.
     pub async fn is_healthy(&self, member: MemberId) -> bool {
         self.member_status(member)
@@ -401,7 +412,8 @@ impl Member {
         }
     }
 
-    /// Finds out whether the others can spare this running member, and if so, asks the leader.
+    /// Finds out whether the other voters form a quorum without this running member. If they do,
+    /// requests the leader's report.
     async fn ask_others(self: &Arc<Self>) -> Others {
         let member = self.replication.member_id.0;
         let voters: Vec<_> = self
@@ -417,7 +429,7 @@ impl Member {
         });
         let mut available: Vec<_> = join_all(checks).await.into_iter().flatten().collect();
 
-        // Asking makes the leader scrub, so do not ask in vain.
+        // The request makes the leader run a scrub, so send it only if a repair could follow.
         let mut leader = None;
         if can_spare(member, &voters, &available)
             && let Some(source) = self.find_repair_source().await
@@ -479,7 +491,8 @@ impl Member {
         })
     }
 
-    /// This leader, and the members that respond and soon have the log that it has now.
+    /// Returns this leader, and the responsive members that replicate its current log within
+    /// [`CATCH_UP_ELECTION_TIMEOUTS`].
     async fn up_to_date_members(&self) -> Vec<u64> {
         let replication = &self.replication;
         let last = replication.consensus.log_state().last;
@@ -499,7 +512,8 @@ impl Member {
         }
     }
 
-    /// Whether a scrub has just passed, or `None` if one has just failed. Otherwise starts one.
+    /// Returns `Some(true)` if a scrub has passed recently, and `None` if one has failed recently.
+    /// Otherwise starts a scrub unless one is running, and returns `Some(false)`.
     fn verify_as_repair_source(self: &Arc<Self>) -> Option<bool> {
         let timeout = self.replication.election_timeout();
         let mut scrub = self.source_scrub.lock();

@@ -76,8 +76,8 @@ fn replenish(member_directory: &Path) -> io::Result<bool> {
     Ok(free < reserve_bytes / 4 * 3)
 }
 
-/// Calls [`replenish`] periodically, and publishes its result for as long as anybody listens. On a
-/// thread of its own, each check takes one wakeup instead of four.
+/// Calls [`replenish`] periodically, and publishes its result for as long as anybody listens. This
+/// runs on a dedicated thread, where each check costs one thread wakeup instead of four.
 fn watch_disk(member_directory: &Path, is_low: &watch::Sender<bool>) {
     let mut has_warned = false;
     while !is_low.is_closed() {

@@ -21,9 +21,11 @@ use tokio::sync::oneshot;
 use crate::Member;
 use crate::disk::file_bytes;
 
-/// How often the member checks whether a scrub is due, while one is about to be.
+/// How often the member checks whether a scrub is due, if its storage is not intact or the
+/// scheduled time is near.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The same at all other times. The schedule follows the wall clock, which may jump.
+/// The maximum interval between those checks at all other times. The member cannot simply sleep
+/// until the scheduled time, because the schedule follows the wall clock, which may jump.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum delay before retrying a failed scheduled scrub, unless `--scrub-interval` is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60 * 60);
@@ -149,7 +151,8 @@ impl Member {
             }
             result => result.map_err(|error| RequestError::Unknown(error.to_string()))?,
         }
-        // Checksums say nothing about a hash mismatch.
+        // Valid checksums do not clear a hash mismatch, because diverged data can have valid
+        // checksums.
         let suspected = suspected.filter(|suspected| suspected.kind != CorruptionKind::Hash);
         self.health.record_passed_verification(suspected);
 

@@ -1,8 +1,10 @@
 //! Keeps a slow member from slowing its cluster.
 //!
 //! Each member measures itself and its links, and sends the result with its responses to pings.
-//! [`detector`] decides from those reports whether this member hands over the leadership, or lets
-//! its clients go. No member decides about another. See docs/decisions/2027-01-01-slow-members.md.
+//! [`detector`] uses those reports to detect two conditions. With *peer delay*, the peers wait much
+//! longer for this member than for each other, and a leader then transfers the leadership. In a
+//! *storage stall*, the member is waiting for its disk, so it also stops serving clients. Each
+//! member decides only about itself. See docs/decisions/2027-01-01-slow-members.md.
 
 mod detector;
 
@@ -21,19 +23,21 @@ use tokio::time::Instant;
 use self::detector::{Detector, Observation, Verdict};
 use crate::{Member, recent};
 
-/// The most targets that a [`Lag`] remembers.
+/// The maximum number of targets that a [`Lag`] remembers.
 const TARGETS_MAX: usize = 64;
 
-/// Why a member has let its clients go.
+/// A storage stall: the member has stopped serving clients, because it is waiting for its storage.
 #[derive(Clone, Debug)]
 pub struct StorageStall {
-    /// When it did so.
+    /// When the member stopped serving clients.
     pub since: Instant,
     /// The evidence, as a sentence for logs and errors.
     pub reason: String,
 }
 
-/// Measures how long a counter takes to reach the values of another.
+/// Measures how far one counter lags behind another in time, for example finished log writes behind
+/// started ones. Holds the values (targets) of the leading counter that the lagging counter has not
+/// reached yet, each with the time at which it was observed.
 #[derive(Default)]
 struct Lag(VecDeque<(u64, Instant)>);
 
@@ -244,7 +248,8 @@ async fn transfer_leadership(member: Arc<Member>, successors: Vec<MemberId>) {
                 tracing::warn!(to, "transferred leadership because this member is slow");
                 return;
             }
-            // No transfer has begun. To a starved leader, healthy peers often look unreachable.
+            // No transfer has begun, so retry. A leader that is starved of CPU often mistakes
+            // healthy peers for unreachable ones.
             Err(TransferError::Unreachable(_)) if Instant::now() < deadline => {}
             Err(error) => {
                 tracing::warn!(to, %error, "leadership transfer failed");
@@ -259,7 +264,8 @@ async fn transfer_leadership(member: Arc<Member>, successors: Vec<MemberId>) {
 }
 
 impl Member {
-    /// Why this member has let its clients go, if it has.
+    /// During a storage stall, returns the message that explains why this member is not serving
+    /// clients.
     pub fn storage_stall_reason(&self) -> Option<String> {
         let stall = self.storage_stall.borrow();
         stall.as_ref().map(|it| it.reason.clone())

@@ -132,7 +132,7 @@ impl Entry {
         })
     }
 
-    /// Whether it writes values that it does not contain.
+    /// Whether the command copies stored values, and so can write much more than its own size.
     fn copies_values(&self) -> bool {
         match self.command().and_then(|command| command.request.as_ref()) {
             Some(Request::Put(put)) => put.ignore_value,
@@ -147,7 +147,8 @@ impl Entry {
 /// An auth change gets its own batch. A request reads the permissions before the keys, so it must
 /// not combine permissions from before the auth change with keys that were written after it.
 ///
-/// So does a command that copies values: only the size of the commands bounds a batch's memory.
+/// A command that copies stored values also gets its own batch. A batch is limited only by the size
+/// of its commands, so many such commands could use unbounded memory.
 fn batch_len(entries: &[Entry]) -> usize {
     let needs_own_batch = |entry: &Entry| entry.changes_auth() || entry.copies_values();
     match entries.iter().position(needs_own_batch) {
@@ -400,7 +401,8 @@ impl state_machine::StateMachine for StateMachine {
             .map_or(0, |entry| entry.position.index.0 + 1);
         self.current_entry.store(first, Ordering::Relaxed);
 
-        // After a panic, the state in memory is half updated. So this only adds the way back.
+        // After a panic, the state in memory is half updated, so the member must still exit. The
+        // panic is caught only to add recovery advice to the error.
         let apply = AssertUnwindSafe(|| self.apply_all(entries, memberships));
         let Ok(result) = panic::catch_unwind(apply) else {
             let index = self.current_entry.load(Ordering::Relaxed);

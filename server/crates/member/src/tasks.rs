@@ -399,7 +399,8 @@ pub async fn expire_tokens(member: Arc<Member>) {
     }
 }
 
-/// Takes back the memory of watch events that are not read, when other watches need it.
+/// Closes watch streams whose clients have stopped reading, when other watches need the memory of
+/// their unread events.
 async fn evict_stalled_watches(member: Arc<Member>) {
     let started = tokio::time::Instant::now();
     while !member.replication.is_stopping() {

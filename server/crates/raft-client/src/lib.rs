@@ -66,7 +66,8 @@ pub struct ReplicationOptions {
 /// The client streams that a member closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Drain {
-    /// For a withdrawal. A keep-alive needs no disk, and its client may have no other endpoint.
+    /// For a storage stall. Lease keep-alive streams stay open, because a keep-alive needs no disk,
+    /// and its client may have no other endpoint.
     ExceptKeepAlives,
     /// For a shutdown.
     All,
@@ -93,8 +94,9 @@ pub struct Replication {
     stopping: watch::Receiver<bool>,
     /// Which client streams are being moved to other members.
     draining: watch::Sender<Option<Drain>>,
-    /// Signals each check that finds no leader, from the [`LEADERLESS_ELECTIONS_MAX`]th in a row.
-    /// This is not a flag, which would still be set for a while after an election.
+    /// Notified on each check that finds no leader, once [`LEADERLESS_ELECTIONS_MAX`] checks in a
+    /// row have found none. A flag would not work, because it would stay set from an election until
+    /// the next check.
     leaderless: watch::Sender<()>,
     /// When the leader last changed. Determines which of etcd's timeout errors to return.
     last_elected: Mutex<Option<Instant>>,
@@ -190,7 +192,8 @@ impl Replication {
             let is_running = tokio::select! {
                 biased;
                 is_running = self.sleep(self.options.election_timeout) => is_running,
-                // A leader that is lost again before the next check also restarts the count.
+                // Restart the count as soon as there is a leader, even if that leader is lost again
+                // before the next check.
                 Ok(_) = statuses.wait_for(|it| it.leader.is_some()), if leaderless_ticks > 0 => {
                     leaderless_ticks = 0;
                     true
@@ -200,7 +203,8 @@ impl Replication {
                 return;
             }
 
-            // While the status is borrowed, no stream can start under a new leader.
+            // Keep the status borrowed until the notification is sent. Otherwise a new leader could
+            // be published in between, and a stream that starts then would be ended by mistake.
             let status = statuses.borrow();
             leaderless_ticks = match status.leader {
                 None => leaderless_ticks + 1,

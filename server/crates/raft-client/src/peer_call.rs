@@ -43,8 +43,8 @@ pub enum PeerCall {
     MoveLeader = 21,
     /// Whether the member can replace another member's damaged files. Returns its report as JSON.
     RepairSource = 31,
-    /// The member is about to be removed, and must send its clients elsewhere. The response is
-    /// empty.
+    /// The member is about to be removed, and must make its clients reconnect to other members. The
+    /// response is empty.
     PrepareForRemoval = 33,
 }
 

@@ -27,11 +27,13 @@ use super::{PeerCall, PeerResponse, Replication};
 
 /// The average interval between pings.
 pub const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// How many pings describe a link. With fewer than half of them, nothing is reported.
+/// How many recent round trips are kept for each link. A link is not reported until it has half
+/// this many.
 const ROUND_TRIPS_MAX: usize = 16;
 /// How many of the slowest round trips are ignored as outliers.
 const OUTLIERS: usize = 2;
-/// After this many pings, or about an hour, a longer route counts as distance.
+/// The shortest round trip, which is a link's baseline, expires after this many pings (about an
+/// hour). A permanently longer network route thus becomes the new baseline.
 const SHORTEST_AGE_MAX: u32 = 7200;
 /// An older report is not used.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
@@ -75,10 +77,10 @@ pub struct PeerReport {
     /// Whether the member lacks entries that a quorum has applied a while ago.
     #[prost(bool, tag = "6")]
     pub is_behind: bool,
-    /// Whether the member has let its clients go.
+    /// Whether the member's storage is stalled, so that it is not serving clients.
     #[prost(bool, tag = "7")]
     pub is_storage_stalled: bool,
-    /// Milliseconds since the member last tried to hand over the leadership because it was slow.
+    /// Milliseconds since the member last tried to transfer the leadership because it was slow.
     #[prost(uint64, optional, tag = "8")]
     pub since_transfer_ms: Option<u64>,
 }
@@ -118,7 +120,8 @@ impl Link {
         Duration::from_micros(self.round_trip_micros.into())
     }
 
-    /// The part of [`Self::round_trip`] that distance does not explain.
+    /// How far [`Self::round_trip`] is above the baseline, which is the shortest round trip of the
+    /// last hour.
     pub fn added_delay(&self) -> Duration {
         let micros = self.round_trip_micros.saturating_sub(self.shortest_micros);
         Duration::from_micros(micros.into())
@@ -309,7 +312,8 @@ pub async fn run(replication: Arc<Replication>) {
         futures::future::join_all(others.map(|id| ping(&replication, *id))).await;
         replication.peer_health.retain(&members);
 
-        // At a fixed interval, the pings could all hit the moments in which a throttled peer runs.
+        // Add jitter. At a fixed interval, all pings could arrive in the moments in which a
+        // CPU-throttled peer is running, and so miss its delay.
         jitter_percent = (jitter_percent + 17) % 41;
         tokio::select! {
             () = tokio::time::sleep(PING_INTERVAL * (80 + jitter_percent) / 100) => {}

@@ -21,8 +21,9 @@ tokio::task_local! {
     static IS_ABANDONED: ();
 }
 
-/// Runs the rest of a request whose client is gone, to learn its outcome. A command that is in
-/// flight is awaited. Any other fails with `NotProposed`.
+/// Runs the rest of a request whose client is gone, to learn its outcome. If the request's command
+/// is already in flight, this waits for its result. A command that has not been proposed yet fails
+/// with `NotProposed`.
 pub async fn without_new_proposals<F: Future>(request: F) -> F::Output {
     IS_ABANDONED.scope((), request).await
 }

@@ -155,7 +155,8 @@ impl LogDirectory {
     pub fn has_lost(&self, segment: &Segment) -> bool {
         match self.disk.file_length(&segment.path) {
             Ok(length) => length < segment.bytes,
-            // Other errors prove nothing. A write or a scrub reports them if they persist.
+            // Other errors do not show that the file is lost. If they persist, a write or a scrub
+            // reports them.
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         }
     }
@@ -165,7 +166,8 @@ impl LogDirectory {
     /// its synced records end.
     ///
     /// Inode numbers are not stable on every file system, so this needs a second sign: the open
-    /// file has no links, or the other one lacks the latest write. An error proves nothing.
+    /// file has no links, or the file at the path lacks the latest write. An I/O error does not
+    /// count as such a sign.
     pub fn is_replaced(&self, segment: &Segment, end: Option<u64>) -> bool {
         match segment.file.compare_inode(&segment.path) {
             Ok(InodeMatch::Unlinked) => true,

@@ -58,7 +58,8 @@ pub(crate) struct Damage<'a> {
 }
 
 impl<'a> Damage<'a> {
-    /// Damage that extends to the end of its file, which `is_last` or not.
+    /// Damage that extends to the end of its file. `is_last` says whether that file is the last
+    /// segment.
     fn to_end(path: &'a Path, offset: u64, reason: String, is_last: bool) -> Self {
         Self {
             path,
@@ -316,15 +317,17 @@ impl Scan<'_> {
         Ok(true)
     }
 
-    /// The first record from `offset` on. Those of earlier groups are left over from a torn write.
+    /// Finds the first record at or after `offset`. Skips records of earlier groups, which are left
+    /// over from a torn write.
     fn find(&mut self, offset: u64) -> Result<Option<(u64, RecordHeader)>, LogError> {
         let found = self.reader.find(offset, self.group);
         let found = found.map_err(|error| LogError::io("read", &self.segment.path)(error))?;
         Ok(found.filter(|(offset, _)| self.is_in_segment(*offset)))
     }
 
-    /// Whether the bytes up to `next` are one damaged record that is not a vote. One flipped bit
-    /// cannot turn a vote into either of these kinds.
+    /// Whether the bytes up to `next` are one damaged record that is not a vote. Only the kinds
+    /// `Entry` and `Committed` count, because one flipped bit cannot turn the kind of a vote into
+    /// either of them.
     fn is_one_other_record(&self, next: u64) -> bool {
         let mut bytes = [0; RECORD_HEADER_BYTES];
         self.segment.file.read_at(&mut bytes, self.offset).is_ok()

@@ -118,7 +118,8 @@ pub(crate) fn is_intact(record: &[u8], offset: u64) -> bool {
     checksum(record, offset) == u32_at(record, 0)
 }
 
-/// Segments are below 4 GiB, so each offset is another seed.
+/// The offset is part of the seed. Segments are below 4 GiB, so every offset gives a different
+/// seed.
 fn checksum(record: &[u8], offset: u64) -> u32 {
     crc32c::crc32c_append(offset as u32, &record[4..])
 }

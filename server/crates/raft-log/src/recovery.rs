@@ -195,8 +195,8 @@ fn read_segments(directory: &LogDirectory, sequences: &[u64]) -> Result<Recovere
         spacing: replay.spacing,
         segments: replay.segments,
         offset: replay.offset,
-        // The remains of a torn write stay in the file. Their lower number tells them from later
-        // writes.
+        // The remains of a torn write stay in the file. Their lower group number distinguishes them
+        // from later writes.
         group: last_group + 1,
         spare_ready: false,
         has_lost_tail: replay.has_lost_tail,

@@ -29,8 +29,8 @@ const REPLACEMENT_BYTES_MIN: u64 = (2 * RECORD_HEADER_BYTES + ENTRY_PREFIX_BYTES
 pub struct SalvagedEntry {
     /// The entry's term and index.
     pub position: LogPosition,
-    /// The entry before it. If that is unreadable, this assumes the same term, which is correct
-    /// if such an entry exists anywhere.
+    /// The position of the preceding entry. If that entry is unreadable, it is assumed to have the
+    /// same term as this one. The assumption is correct if any log has an entry at that position.
     pub previous: Option<LogPosition>,
     /// The CRC32C of the payload.
     pub checksum: u32,
@@ -86,7 +86,7 @@ pub struct SalvagedLog {
     pub vote: Option<Bytes>,
     /// Whether damage may hide a later vote.
     pub may_lack_vote: bool,
-    /// From this index on, `entries` are certainly what the log had, up to its end.
+    /// From this index to the end of the log, `entries` is known to be complete and correct.
     pub(crate) intact_from: Option<u64>,
     /// The sequence number of the last segment.
     pub(crate) last_sequence: u64,
@@ -178,7 +178,8 @@ impl SalvagedLog {
         self.forget_position(damage.bytes);
     }
 
-    /// Unknown records, of this size if that is known, may have appended or truncated any entries.
+    /// Forgets the position in the log after unreadable records, which may have appended or
+    /// truncated entries. `bytes` is their total size, if it is known.
     fn forget_position(&mut self, bytes: Option<u64>) {
         let is_small = bytes.is_some_and(|bytes| bytes < REPLACEMENT_BYTES_MIN);
         if !is_small {

@@ -78,7 +78,8 @@ const INFO_LOG_FILES: usize = 4;
 
 /// By default, releasing a RocksDB snapshot rewrites every bottommost file that has not been
 /// rewritten yet. A hash or an export would then rewrite most of the history, and stop the member
-/// if a file is damaged. This delay never ends. [`crate::reclaim`] removes the garbage instead.
+/// if a file is damaged. This value delays those rewrites indefinitely, and [`crate::reclaim`]
+/// removes the garbage instead.
 const NO_REWRITE_AFTER_A_VIEW: &str = "bottommost_file_compaction_delay=4294967295";
 
 const KIBIBYTE: usize = 1024;
@@ -87,10 +88,10 @@ const MEBIBYTE: usize = 1024 * KIBIBYTE;
 /// Options of the engine.
 #[derive(Clone, Debug)]
 pub struct RocksDbOptions {
-    /// The memory for memtables and the block cache together. Memtables may use three fifths of
-    /// it, up to 48 MiB. Default 80 MiB, minimum 4 MiB. Compactions and allocator overhead use
-    /// extra memory. More memory speeds up reads of a large database, but not writes. The
-    /// filter on `latest` needs about 1.25 bytes per key.
+    /// The memory for memtables and the block cache together. Memtables may use 60 % of it, up to
+    /// 48 MiB. Default 80 MiB, minimum 4 MiB. Compactions and allocator overhead use extra memory.
+    /// More memory speeds up reads of a large database, but not writes. The filter on `latest`
+    /// needs about 1.25 bytes per key.
     pub memory_bytes: usize,
     /// Key-value pairs up to this size are also inlined in `latest`, so that a read needs one
     /// lookup instead of two. 0 disables inlining. Default 1 KiB: above that, the write
@@ -245,16 +246,18 @@ impl RocksDbSettings {
     }
 
     fn deleted_keys(&self) -> Options {
-        // A long key that is deleted again and again fills a block each time, and is each block's
-        // index entry. A single index stores it once for many entries. A partitioned one is built
-        // from several copies of each entry.
+        // If a long key is deleted again and again, each deletion fills a block, and the key
+        // becomes the index entry of each of those blocks. An unpartitioned index stores the key
+        // once for many entries, whereas building a partitioned index needs several copies of each
+        // entry.
         let mut blocks = self.block_options();
         blocks.set_index_type(BlockBasedIndexType::BinarySearch);
         blocks.set_index_block_restart_interval(64);
         let mut options = self.history_index(blocks);
-        // Each file's first and last key stay in memory, several times. The files with one key's
-        // deletions do not overlap, so leveled compaction would move them down without ever merging
-        // them. Universal compaction always merges.
+        // RocksDB keeps several copies of each file's first and last key in memory, so the number
+        // of files must stay small. The files with one key's deletions do not overlap, so leveled
+        // compaction would move them down without ever merging them. Universal compaction always
+        // merges.
         options.set_compaction_style(DBCompactionStyle::Universal);
         // A merge may rewrite the whole table. `reclaim` allows merges while there is room for one.
         options.set_disable_auto_compactions(true);
@@ -279,9 +282,12 @@ impl RocksDbSettings {
         self.cf_options(&blocks)
     }
 
-    /// A long key fills a block, and is that block's index entry if it differs from the next key
-    /// only at its end. By default it also fills an index partition, for which a compaction holds
-    /// several copies of the key until the file is complete.
+    /// Limits the memory that long keys use in the index.
+    ///
+    /// A long key fills a whole block. If it differs from the next key only at its end, RocksDB
+    /// cannot shorten it, so the whole key becomes the block's index entry. With the default
+    /// options, that entry fills a whole index partition too. A compaction holds several copies of
+    /// the key for each partition until the file is complete.
     fn block_options_for_keys(&self) -> BlockBasedOptions {
         let mut blocks = self.block_options();
         blocks.set_metadata_block_size(KEY_INDEX_PARTITION_BYTES);

@@ -112,7 +112,8 @@ impl WriteTxn {
 struct DeletionChunk {
     keys: Vec<(Bytes, Metadata)>,
     bytes: usize,
-    /// The request contains the only key, so its deletion needs no more memory than a put.
+    /// The request deletes a single key, and so contains that key. The deletion then needs no more
+    /// memory than a put, and is never spilled.
     is_named: bool,
 }
 

@@ -31,11 +31,13 @@ pub(crate) fn table(tombstone: bool) -> Table {
     }
 }
 
-/// What stands for `key` in [`Table::Versions`]: the end of a long key is replaced by its hash.
+/// The form in which `key` is stored in [`Table::Versions`]. The end of a long key is replaced by a
+/// hash.
 ///
 /// RocksDB keeps an index of its row keys in memory, so each version would cost the key's length.
-/// The table is only searched for one key at a time, so the order of long keys does not matter.
-/// The result is longer than any key that stays as it is, so a client cannot make them collide.
+/// The table is only searched for one key at a time, so the order of long keys does not matter. A
+/// shortened key is longer than any key that is stored unchanged, so a client cannot make the two
+/// kinds collide.
 pub(crate) fn version_key(key: &[u8]) -> Cow<'_, [u8]> {
     if key.len() <= VERSION_KEY_BYTES {
         return key.into();

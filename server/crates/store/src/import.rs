@@ -236,7 +236,8 @@ impl Importer {
             compact_revision,
             bytes_added: self.bytes_added,
         };
-        // If the input's compaction has left replaced versions behind, collect them again.
+        // If the input's compaction has left replaced versions behind, mark the compaction as
+        // unfinished, so that the garbage collector deletes them.
         let collected = self
             .first_replacement
             .map_or(i64::MAX, |revision| revision - 1);

@@ -788,7 +788,7 @@ impl Reader {
         current: i64,
         revision: i64,
     ) -> Result<RangeResponse, AttemptError> {
-        // Do not start what cannot finish.
+        // Fail at once if the read would certainly exceed a short budget.
         let is_short = view.budget().is_some_and(ReadBudget::is_short);
         if is_short && range::visits_all_keys(request) && self.estimate_keys(request) > SHORT_ROWS {
             return Err(ScanError::OverBudget.into());

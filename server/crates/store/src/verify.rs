@@ -33,10 +33,11 @@ use crate::spill::SPILLED_ROW;
 
 /// How many lookups are sorted at once. They take 8 MiB.
 const LOOKUP_BATCH: usize = 1 << 18;
-/// What a lookup adds to the bytes that are reported to the throttle, for the rest of its block.
+/// Extra bytes that are reported to the throttle for each lookup, because a lookup reads a whole
+/// block.
 const LOOKUP_BYTES: usize = 512;
-/// What it adds on top in a store that needs several batches. The records of one batch are then so
-/// far apart that each lookup reads a block of its own.
+/// Further extra bytes for each lookup, if the store is so large that it needs several batches. The
+/// records of one batch are then so far apart that each lookup reads a block of its own.
 const SCATTERED_LOOKUP_BYTES: usize = 4096;
 
 /// What [`verify`] has checked.
@@ -176,7 +177,7 @@ struct Block {
 struct Lookup {
     revision: Revision,
     is_inline: bool,
-    /// Of `previous`, and of the pair if it is inline.
+    /// The checksum of `previous`, and of the pair if it is inlined.
     checksum: u64,
 }
 

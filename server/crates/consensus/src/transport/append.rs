@@ -36,10 +36,11 @@ use crate::recovery::RecoveryGate;
 const REQUESTS_IN_FLIGHT_MAX: usize = 256;
 /// With this many requests in flight, further ones are [paced](InFlight::paced_until).
 const PACED_REQUESTS_MIN: usize = 32;
-/// How many paced requests are sent in the time that the oldest has been waiting. A request may
-/// wait for two syncs, and those sent meanwhile must fit into the pipeline.
+/// The gap between two paced requests is the time that the requests in flight span, divided by this
+/// number. A request may have to wait for two syncs on the follower, and all requests that are sent
+/// during that time must fit into the pipeline.
 const PACED_REQUESTS_PER_WAIT: u32 = 160;
-/// How many unanswered requests one call of openraft's `stream_append` accepts.
+/// How many requests in flight one call of openraft's `stream_append` accepts.
 const STREAM_REQUESTS_MAX: usize = 64;
 
 /// The error message when replication to a member is aborted. See [`PeerLink::abort_replication`].
@@ -139,8 +140,11 @@ impl<'a> InFlight<'a> {
         self.requests.len() < REQUESTS_IN_FLIGHT_MAX && self.bytes < bytes_max
     }
 
-    /// When the next request may be sent, if not at once. A slow follower gets fewer and larger
-    /// requests. Otherwise a burst would fill the pipeline, and nothing would follow until its sync.
+    /// The earliest time for the next request, or `None` if it may be sent at once.
+    ///
+    /// Pacing gives a slow follower fewer and larger requests. Without pacing, a burst of writes
+    /// would fill the pipeline, and the follower would get no new entries until it had finished its
+    /// sync.
     fn paced_until(&self) -> Option<Instant> {
         if self.requests.len() < PACED_REQUESTS_MIN {
             return None;

@@ -206,7 +206,8 @@ impl Dialer {
             return;
         }
 
-        // Dials also fail while a peer is down, and an offer may mean that it has returned.
+        // Earlier dials may have failed only because the peer was down. Its offer shows that it is
+        // running now, so dial it again.
         let pool = self.reverse_pool(member);
         let dial_again = async {
             if pool.is_dial_failing() {
@@ -220,7 +221,8 @@ impl Dialer {
             pool.add(connection, is_encrypted);
             dial_again.await;
         } else {
-            // In this order, a healthy cluster never uses the offer.
+            // Dial before adding the connection. If the dial succeeds, no sender can pick the
+            // reverse connection, so a healthy cluster never uses one.
             dial_again.await;
             pool.add(connection, is_encrypted);
         }
@@ -233,8 +235,9 @@ impl Dialer {
             && !self.resolver.addresses(MemberId(member)).is_empty()
     }
 
-    /// Whether all peer URLs of this member use TLS, or it does not know them. No peer would then
-    /// connect in plaintext, even if a listener still accepts that.
+    /// Whether plaintext reverse connections must be rejected. That is the case if all peer URLs of
+    /// this member use TLS, or if the member does not know its URLs. A genuine peer has no
+    /// plaintext URL to dial then, even if a listener still accepts plaintext.
     fn requires_encryption(&self) -> bool {
         let addresses = self.resolver.addresses(MemberId(self.identity.member_id));
         self.advertises_only_tls || addresses.iter().all(PeerAddress::is_encrypted)
@@ -287,8 +290,9 @@ impl Dialer {
             result = &mut reverse => return result,
         };
 
-        // Other senders may have taken all idle reverse connections. Wait for the peer to replace
-        // one, unless it has none open: it is then down, and the caller should learn that at once.
+        // Other senders may have taken all idle reverse connections. Wait for the peer to open
+        // another one. But if no reverse connection is open at all, the peer is down, and the
+        // caller should learn that at once.
         let is_down = || (pool.is_empty() || !pool.is_dial_failing()).then_some(());
         tokio::select! {
             biased;

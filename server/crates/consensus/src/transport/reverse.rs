@@ -29,8 +29,9 @@ use super::frame::{Connection, split};
 use crate::counters::PeerCounters;
 use crate::peers::BoxedStream;
 
-/// Maximum idle reverse connections from one peer. A peer offers at most five at a time, so the
-/// oldest of more than this many were left behind by an earlier process.
+/// Maximum idle reverse connections from one peer. A peer offers at most five at a time. So if
+/// there are more than this maximum, the oldest ones were left behind by an earlier process of that
+/// peer.
 const IDLE_CONNECTIONS_MAX: usize = 10;
 /// How many bytes [`relay`] buffers in each direction.
 const RELAY_BUFFER_BYTES: usize = 64 * 1024;
@@ -175,8 +176,8 @@ impl ReversePool {
         Some(split(Box::new(callers_end), self.counters.clone()))
     }
 
-    /// Whether no reverse connection is open. Otherwise the peer is probably running, and replaces
-    /// each connection that is taken.
+    /// Whether no reverse connection is open. If one is open, the peer is probably running, and
+    /// will replace each connection that is taken.
     pub(crate) fn is_empty(&self) -> bool {
         let mut state = self.state.lock();
         state.idle.retain_mut(|idle| idle.connection.is_idle());

@@ -140,8 +140,8 @@ impl IdleConnections {
         Ok(())
     }
 
-    /// One idle reverse connection is enough to find out that the peer needs them. A peer that does
-    /// gets as many as it would have standby connections.
+    /// How many idle reverse connections to keep open. One is enough until the peer starts to use
+    /// it. From then on, the peer needs as many as it would otherwise have standby connections.
     fn offers_wanted(&self) -> usize {
         if Arc::strong_count(&self.offers_in_use) > 1 {
             STANDBY_CONNECTIONS
@@ -150,7 +150,8 @@ impl IdleConnections {
         }
     }
 
-    /// The cluster works with one direction, so nothing else would show the misconfiguration.
+    /// Warns if the peer is reachable only over reverse connections. The cluster keeps working in
+    /// that case, so the misconfiguration could otherwise go unnoticed.
     fn warn_if_only_inbound_works(&mut self) {
         let pool = self.server.dialer.reverse_pool(self.member);
         let Some(error) = pool.reason_for_use() else {

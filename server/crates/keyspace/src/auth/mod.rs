@@ -37,8 +37,9 @@ pub struct AuthManager {
     /// Allows one password hash per core at a time, so that logins cannot exhaust the blocking
     /// pool that reads need.
     bcrypt_permits: Arc<Semaphore>,
-    /// Allows one more hash at a time for each excessive cost. root can store a hash of any cost,
-    /// and anybody can try to log in as its user. That must not hold up the other logins.
+    /// Allows one more hash at a time for each excessive cost. An administrator can store a
+    /// password hash of any cost, and any client can then try to log in as that user. Such attempts
+    /// must not delay the other logins.
     excessive_bcrypt_permits: Mutex<BTreeMap<BcryptCost, Arc<Semaphore>>>,
     /// The last log index at startup. Entries up to this index issue no simple tokens when they
     /// are applied. Otherwise, replaying the log would revive the tokens that the restart

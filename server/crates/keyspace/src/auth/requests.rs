@@ -145,7 +145,8 @@ impl Keyspace {
         index: LogIndex,
     ) -> Result<Option<Identity>, EtcdError> {
         // A token that is forged, or from the source of a live migration, may refer to an entry
-        // that never arrives. One of ours was committed before its client got it.
+        // that never arrives. By contrast, the entry of a token that this cluster issued was
+        // committed before the client received the token.
         let has_caught_up = tokio::select! {
             biased;
             result = self.replication.wait_applied(index) => result.is_ok(),
@@ -239,8 +240,8 @@ impl Keyspace {
         name: &str,
         password: &str,
     ) -> Result<(String, i64), RequestError> {
-        // clientv3 ends its watches for good if a login fails. It logs in when a member leaves, which
-        // is just when the leader may change.
+        // clientv3 cancels its watches permanently if a login fails. It logs in again when its
+        // member shuts down, which is exactly when the leader is likely to change.
         while let Err(error) = self.linearize().await {
             if !matches!(error, RequestError::Etcd(EtcdError::LeaderChanged)) {
                 return Err(error);
@@ -271,8 +272,8 @@ impl Keyspace {
         }
     }
 
-    /// Hashes a password, unless the command would be denied. Otherwise anybody could keep logins
-    /// waiting for a thread.
+    /// Hashes a password, unless the command would be denied. Otherwise any client could delay
+    /// logins by keeping the hashing threads busy.
     async fn hash_for_admin(
         &self,
         password: String,
@@ -354,7 +355,8 @@ impl Keyspace {
             return Ok(false);
         }
 
-        // Verifying an excessive hash could take days, so it is replaced without that.
+        // Verifying a hash with an excessive cost could take days, so such a hash is replaced
+        // without checking whether the password has changed.
         let hash = &root.record.password;
         if !self.auth().is_excessive(BcryptCost::of_hash(hash))
             && self.auth().verify(new_password, hash).await?

@@ -15,8 +15,9 @@ use crate::Keyspace;
 /// The delay before retrying a failed read index.
 const READ_INDEX_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A batch of revocations is full once its leases have this many keys. Requests wait behind a
-/// batch, and one TTL after an election, the leases of all Kubernetes Events expire at once.
+/// A batch of revocations is full once its leases have this many keys. The limit is needed because
+/// client requests have to wait until a batch is applied, and because many leases can expire
+/// together. For example, the leases of all Kubernetes Events expire one TTL after an election.
 const KEYS_PER_BATCH: usize = 2000;
 
 /// Makes the leader of `term` the primary lessor: every lease gets its full TTL again, plus

@@ -273,7 +273,7 @@ impl Member {
 
         if let Change::Remove(id) = change {
             self.announce_removal(MemberId(*id)).await;
-            // That took a moment, in which another member may have failed.
+            // Check again, because another member may have failed during the announcement.
             self.check_change(change).await?;
         }
 
@@ -321,7 +321,8 @@ impl Member {
         }
     }
 
-    /// Sends the clients to other members, and waits briefly for their requests in flight.
+    /// Makes this member's clients reconnect to other members, and waits briefly for their requests
+    /// in flight.
     pub(crate) async fn prepare_for_removal(&self) {
         let is_serving_clients = self.removal_announced.send(()).is_ok();
         if !is_serving_clients {
@@ -391,8 +392,8 @@ impl Member {
         let raft_voters = self.replication.consensus.voters();
         member_list
             .voters()
-            // A member that has published nothing may join again without its data, so it must never
-            // have voted.
+            // Until a member has published its name or client URLs, it is allowed to join again
+            // with an empty data directory. That is only safe if it has never voted.
             .filter(|member| !member.name.is_empty() || !member.client_urls.is_empty())
             .map(|member| member.id())
             .filter(|id| !raft_voters.contains(id))
@@ -462,8 +463,8 @@ impl Member {
             let mut healthy = self.healthy_members(&voters).await;
             let is_safe = if is_down {
                 // As in etcd's `mayRemoveMember`, a member that is down can always be removed. But
-                // a member under repair cannot help to commit that, and its repair would wait for
-                // the commit.
+                // a member under repair cannot help to commit the removal, and its repair would in
+                // turn wait for that commit.
                 let connected = voters
                     .iter()
                     .filter(|voter| self.is_connected(**voter))

@@ -190,7 +190,8 @@ impl PeerHandler for PeerService {
                 | PeerCall::LeaseRenew
                 | PeerCall::LeaseTimeToLive
                 | PeerCall::ChangeMembership => runtime.spawn(response).await?,
-                // A hash reads the whole store and changes nothing, so it stops with its caller.
+                // A hash reads the whole store and changes nothing, so it is cancelled when its
+                // caller is gone.
                 PeerCall::HashKv | PeerCall::BackgroundHashKv => {
                     AbortOnDropHandle::new(runtime.spawn(response)).await?
                 }
