@@ -55,24 +55,24 @@ pub struct Flags {
     /// once
     #[arg(long, requires = "retention")]
     shorten_retention: bool,
-    /// Upload interval, at least 100ms. If all members are lost, so are the last interval's
-    /// changes and any upload in flight
+    /// How often changes are uploaded, at least 100ms. If all members are lost, the changes of the
+    /// last interval and of any upload in flight are lost too
     #[arg(long, default_value = "5s", value_parser = parse_interval, value_name = "DURATION")]
     interval: Duration,
-    /// How often small files are merged. A snapshot is taken every 24 merge intervals, or up to
-    /// once per interval under heavy writes
+    /// How often the small files of the uploads are merged into larger ones. A snapshot is taken
+    /// every 24 merge intervals, or as often as once per merge interval under a heavy write load
     #[arg(long, default_value = "1h", value_parser = parse_interval, value_name = "DURATION")]
     merge_interval: Duration,
     /// Directory that buffers changes while the bucket is unreachable. It also needs room for one
     /// snapshot [default: a directory in ~/.local/state/metastore-history]
     #[arg(long, value_name = "DIRECTORY")]
     spool_dir: Option<PathBuf>,
-    /// Maximum size of the spool. At this limit recording pauses, and a compaction during the
-    /// pause leaves a gap in the archive
+    /// Maximum size of the changes in --spool-dir. At this limit the archiver stops reading
+    /// changes. If the cluster compacts them in the meantime, the archive gets a gap
     #[arg(long, default_value_t = 2 << 30, value_name = "BYTES")]
     spool_bytes: u64,
-    /// Size of the cache of current values. If all keys fit, the watch does not need prev_kv. 0
-    /// disables the cache
+    /// Size of the cache of current values. If all keys and values fit, the archiver watches
+    /// without prev_kv, which reduces the load on the cluster. 0 disables the cache
     #[arg(long, default_value_t = 128 << 20, value_name = "BYTES")]
     cache_bytes: usize,
     /// Serve /metrics, /status and /healthz at this address, without TLS. These endpoints expose

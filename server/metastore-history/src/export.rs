@@ -39,11 +39,12 @@ pub struct Flags {
     /// Location of the archive (as passed to `archive --to`)
     #[arg(long, value_name = "LOCATION")]
     pub from: String,
-    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the newest
-    /// restore point]
+    /// The restore point: a revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h
+    /// [default: the newest restore point]
     #[arg(long, value_name = "WHEN")]
     at: Option<RestorePoint>,
-    /// Read only this timeline [default: the newest that has the restore point]
+    /// Read only this timeline. A timeline is a part of the archive without a gap; `status` lists
+    /// them [default: the newest that has the restore point]
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<u32>,
     /// Compact only up to this revision. To compare HashKV with a cluster, use its compact

@@ -18,8 +18,8 @@ use crate::text::{self, DAY_MS, RestorePoint, SECOND_MS, now_ms, printable};
 pub struct Flags {
     #[command(flatten)]
     pub source: source::Flags,
-    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: 1d in an
-    /// archive, else the oldest revision]
+    /// Where to start: a revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h
+    /// [default: 1d in an archive, else the oldest revision]
     #[arg(long, value_name = "WHEN")]
     since: Option<RestorePoint>,
     /// The JSON audit log of kube-apiserver, to show the user behind each incident

@@ -22,8 +22,8 @@ use crate::timeline::{MissingRevisions, Timeline};
 pub struct Flags {
     #[command(flatten)]
     pub source: source::Flags,
-    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the oldest
-    /// revision]
+    /// Where to start: a revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h
+    /// [default: the oldest revision]
     #[arg(long, value_name = "WHEN")]
     since: Option<RestorePoint>,
     /// The JSON audit log of kube-apiserver, to show the user and the address of each request,

@@ -153,7 +153,8 @@ const PLAIN_SELECTION: &str = "namespace/NAME, crd/PLURAL.GROUP (the definition 
 
 #[derive(Subcommand)]
 enum Command {
-    /// Lists the recent deletions and bulk edits, newest first
+    /// Lists recent incidents, newest first. An incident is a group of related deletions or bulk
+    /// edits
     #[command(mut_arg("what", |what| what.help(PLAIN_SELECTION).required(false).default_value("prefix=")))]
     Incidents {
         #[command(flatten)]
@@ -162,7 +163,7 @@ enum Command {
         flags: incidents::Flags,
     },
     /// Restores deleted or overwritten keys in the running cluster after you confirm a plan. Exits
-    /// with status 3 if incomplete. Refuses Kubernetes objects: see `show`
+    /// with status 3 if some keys were not restored. For Kubernetes objects, use `show` instead
     // The flags for objects are accepted, so that the refusal can say what to do instead.
     #[command(
         mut_arg("what", |what| what.help("incident/ID, key=KEY, prefix=PREFIX, or revert=FILE (an earlier undo)")),
@@ -176,7 +177,7 @@ enum Command {
         flags: Box<undo::Flags>,
     },
     /// Prints old values. Kubernetes objects are printed as manifests for `kubectl apply`, and
-    /// stderr lists what was left out. Exits with status 3 if incomplete
+    /// stderr lists what was left out. Exits with status 3 if the output is incomplete
     Show {
         #[command(flatten)]
         keys: Keys,
@@ -212,8 +213,8 @@ enum Command {
 
 #[derive(Args)]
 struct Keys {
-    /// incident/ID, namespace/NAME, crd/PLURAL.GROUP (the definition with its objects), objects as
-    /// in kubectl (deployment/front, configmaps), key=KEY, or prefix=PREFIX
+    /// What to select: incident/ID, namespace/NAME, crd/PLURAL.GROUP (the definition with its
+    /// objects), objects as in kubectl (deployment/front, configmaps), key=KEY, or prefix=PREFIX
     what: OsString,
     /// Only the Kubernetes objects in this namespace [default: `default` for RESOURCE and
     /// RESOURCE/NAME, otherwise all]
@@ -288,7 +289,7 @@ impl Connection {
     fn options(self) -> anyhow::Result<DialOptions> {
         anyhow::ensure!(
             self.key.is_none() || self.cert.is_some(),
-            "--key is the private key of --cert; to select a key of the store, use key=KEY"
+            "--key is the private key of --cert; to select a key in the store, use key=KEY"
         );
 
         let tls = TlsSettings {

@@ -115,7 +115,7 @@ impl RestorePointSearch<'_> {
             _ => self.before_last_incident().await?,
         };
         if reader.may_be_other_cluster() && !past.is_revert() {
-            let text = "the history in --from may not belong to this cluster: it is from another cluster, this cluster was restored, or you lack permission to check";
+            let text = "the history in --from may not belong to this cluster: either it comes from another cluster, or this cluster was restored, or you lack the permission to compare them";
             past.warnings.insert(0, text.to_owned());
         }
         Ok(past)
@@ -535,7 +535,7 @@ impl RestorePointSearch<'_> {
                 None if start == 1 => {
                     let hint = edits.last().map(|(edit, _)| {
                         format!(
-                            "{}; `undo incident/{}` reverts that",
+                            "{}; `undo incident/{}` reverts that incident",
                             self.summary(edit),
                             edit.id()
                         )

@@ -39,9 +39,10 @@ const UNREADABLE: Reason = Reason::omit(
     "in an unknown format or version; use point-in-time recovery, from an archive or an earlier backup",
 );
 
-const HAD_STATUS: &str = "printed without its status, so its operator starts over: remove it if it is a finished restore, migration or pipeline run";
-const TOO_LARGE: &str = "too large for the annotation of kubectl apply; use --server-side";
-const STILL_TERMINATING: &str = "the cluster is still deleting it, and would delete what you restore; let that finish, and then repeat this with a new snapshot";
+const HAD_STATUS: &str = "printed without its status, so its operator starts over; remove it from the output if it describes a finished restore, migration or pipeline run";
+const TOO_LARGE: &str =
+    "too large for the last-applied-configuration annotation of kubectl apply; use --server-side";
+const STILL_TERMINATING: &str = "the cluster is still deleting it, and would delete what you restore; wait until the deletion has finished, and then repeat this command with a new snapshot";
 const RECREATED_CLAIM: &str = "a new PVC with this name does not use the old disk; stop its Pods and delete it before you apply anything";
 
 /// The API server's limit for an object's annotations. `kubectl apply` stores the manifest in one.
@@ -98,8 +99,8 @@ const ORDER: [&str; 28] = [
 pub struct Flags {
     #[command(flatten)]
     pub source: source::Flags,
-    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just
-    /// before the last deletion or edit]
+    /// The restore point: a revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h
+    /// [default: just before the last deletion or edit]
     #[arg(long, value_name = "WHEN")]
     at: Option<RestorePoint>,
     /// Also print Secrets, with their contents
@@ -108,8 +109,8 @@ pub struct Flags {
     /// Also print Jobs, and Pods that run to completion. They run again when they are applied
     #[arg(long)]
     jobs: bool,
-    /// Print only the PVs of the selected PVCs, with the reclaim policy Retain, and bound to the
-    /// PVCs that exist now. Apply the PVCs first
+    /// Print only the PVs of the selected PVCs. Each manifest sets the reclaim policy Retain, and
+    /// binds the PV to the PVC that exists now. Apply the PVCs first
     #[arg(long)]
     volumes: bool,
 }
@@ -152,7 +153,7 @@ impl Output {
             return None;
         };
         if has_unknown_fields {
-            let text = "printed without some fields, which this version does not know";
+            let text = "printed without some fields, which this version of metastore-history does not know";
             self.warn(object, text);
         }
 

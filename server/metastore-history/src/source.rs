@@ -13,11 +13,13 @@ use crate::timeline::Timeline;
 /// The flags that choose a source.
 #[derive(Default, clap::Args)]
 pub struct Flags {
-    /// An archive (as passed to `archive --to`) or a snapshot file, including an operator backup
-    /// in a bucket [default: the revisions that the cluster has not compacted]
+    /// Where to read the history: an archive (as passed to `archive --to`) or a snapshot file,
+    /// including an operator backup in a bucket [default: the revisions that the cluster has not
+    /// compacted]
     #[arg(long, value_name = "LOCATION")]
     pub from: Option<String>,
-    /// Read only this timeline of an archive [default: the newest that has the restore point]
+    /// Read only this timeline of an archive. A timeline is a part of the archive without a gap;
+    /// `status` lists them [default: the newest that has the restore point]
     #[arg(long, value_name = "NUMBER", requires = "from")]
     pub timeline: Option<u32>,
 }

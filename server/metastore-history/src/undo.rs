@@ -38,8 +38,8 @@ const MAX_READS: usize = 5;
 pub struct Flags {
     #[command(flatten)]
     pub source: source::Flags,
-    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just before
-    /// the incident; in a snapshot file its newest revision]
+    /// The restore point: a revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h
+    /// [default: just before the incident, or the newest revision of a snapshot file]
     #[arg(long, value_name = "WHEN")]
     at: Option<RestorePoint>,
     #[command(flatten)]
@@ -87,10 +87,10 @@ struct Undo<'a> {
 /// Returns the error for a selection with Kubernetes objects.
 fn refusal(reason: &str) -> anyhow::Error {
     anyhow!(
-        "{reason}, and `undo` restores only other keys. Apply the manifests that \
-         `metastore-history show` prints with kubectl, or use point-in-time recovery \
-         (`metastore-history export`). Follow docs/guides/undo.md, whose first step \
-         protects your disks"
+        "{reason}, which `undo` does not restore. Print the objects with `metastore-history \
+         show` and apply them with kubectl, or use point-in-time recovery (`metastore-history \
+         export`). Follow docs/guides/undo.md, whose first step keeps Kubernetes from deleting \
+         the disks of your PersistentVolumes"
     )
 }
 

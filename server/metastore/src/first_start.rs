@@ -231,8 +231,9 @@ async fn join(
             }
             Ok(None) => {
                 tracing::warn!(
-                    "waiting to join the cluster: it has no quorum, so no member can confirm that \
-                     this member has never run before; start the other members"
+                    "waiting to join the cluster: it has no quorum, so no member can confirm \
+                     that this member is new, and not a former member that lost its data; start \
+                     the other members"
                 );
                 tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
             }
@@ -267,7 +268,7 @@ async fn try_join(
 
         let local = match find_local_member(&config.name, initial_cluster, &members) {
             Err(error) if !is_current => {
-                tracing::warn!(%error, "ignoring a member list that may be out of date");
+                tracing::warn!(%error, "ignoring a peer's member list that does not match --initial-cluster, because the list may be out of date");
                 continue;
             }
             local => local?,

@@ -189,7 +189,7 @@ pub async fn detect_mirroring_without_source(keyspace: &Keyspace, source: &Sourc
     keyspace.mirror().wait_until_mirroring().await;
     match source {
         Err(error) => error.to_string(),
-        Ok(_) => "this cluster is mirroring another one: start this member with --mirror-endpoints, like the others".to_owned(),
+        Ok(_) => "this cluster is mirroring another one: start this member with --mirror-endpoints, like the other members".to_owned(),
     }
 }
 

@@ -334,10 +334,10 @@ fn warn_if_root_is_not_the_owner(config: &Config) {
 /// copy of it. Best effort: a full disk must not prevent startup.
 fn mark_directory(config: &Config, directory: &Path) {
     if let Err(error) = placeholders::create(directory, config.wal_dir.as_deref()) {
-        tracing::warn!(%error, "failed to protect the data directory from etcd");
+        tracing::warn!(%error, "failed to create the placeholder files that keep etcd from starting in this data directory");
     }
     if let Err(error) = marker::renew(directory) {
-        tracing::warn!(%error, "cannot renew the marker of the data directory");
+        tracing::warn!(%error, "cannot update the marker file that detects a copied data directory");
     }
 }
 
@@ -513,7 +513,7 @@ fn force_new_cluster(
     }
     tracing::warn!(
         "local-member-id" = format!("{member_id:x}"),
-        "forcing a new cluster: this member becomes the only one, the others are removed"
+        "forcing a new cluster: all other members are removed, and this member becomes the only one"
     );
     let command = MembershipCommand {
         change: Some(Change::ForceSingle(member_id.0)),
@@ -809,7 +809,9 @@ async fn pause_before_removal(member: &Member, clients: &ClientThreads) -> Infal
         for _ in 0..PAUSES_IN_A_ROW_MAX {
             // This cannot fail while `member` holds the sender.
             let _ = announced.changed().await;
-            tracing::info!("this member is about to be removed; sending its clients elsewhere");
+            tracing::info!(
+                "this member is about to be removed; asking its clients to connect to other members"
+            );
 
             clients.connections().set_paused(true);
             tokio::time::sleep(pause).await;

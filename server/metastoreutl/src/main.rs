@@ -64,7 +64,7 @@ impl<E: std::error::Error> From<E> for Failure {
 #[derive(Parser)]
 #[command(
     name = "metastoreutl",
-    about = "Works on snapshot files and on the data directories of stopped members",
+    about = "Inspects, verifies and restores snapshot files and the data directories of stopped members",
     version,
     // As in etcdutl, the last occurrence of a repeated flag wins.
     args_override_self = true,
@@ -175,7 +175,7 @@ struct MemberArguments {
     /// This member's peer URLs
     #[arg(long, default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
-    /// Amount to add to the revision
+    /// Amount to add to the revision, so that clients do not see the revision go backwards
     #[arg(long, default_value_t = 0)]
     bump_revision: u64,
     /// Mark the bumped revision as compacted (required with --bump-revision)

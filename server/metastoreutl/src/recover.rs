@@ -74,7 +74,7 @@ pub(super) fn run(
     match output {
         Some(output) => progress::spin("Writing", || output.write(&recovered.store.engine))
             .map(|path| print_line(format!("Wrote {}", path.display())))?,
-        None => print_line("Nothing was written: --output FILE writes the snapshot"),
+        None => print_line("Nothing was written: pass --output FILE to write the snapshot"),
     }
     Ok(())
 }
@@ -187,8 +187,8 @@ fn print_result(lineage: &Lineage<'_>, history: &History<'_>, recovered: &Recove
     ));
     if *uncommitted > 0 {
         print_line(format!(
-            "Included: the last {uncommitted} entries, which may have been acknowledged, but may \
-             also never have been committed"
+            "Included: the last {uncommitted} entries, which may have been acknowledged to \
+             clients, or may never have been committed"
         ));
     }
 
@@ -203,8 +203,8 @@ fn print_result(lineage: &Lineage<'_>, history: &History<'_>, recovered: &Recove
 
     if let Some(rejected) = recovered.rejected {
         uncertain.push(format!(
-            "entry {} cannot be applied, so it and {} later entries are left out; if every member \
-             has failed at that entry, none of them was acknowledged",
+            "entry {} cannot be applied, so it and {} later entries are left out; if every \
+             member has failed at that entry, none of these entries was acknowledged",
             entry_count(Some(rejected)),
             history.count_after(Some(rejected))
         ));
@@ -224,7 +224,9 @@ fn print_result(lineage: &Lineage<'_>, history: &History<'_>, recovered: &Recove
         .iter()
         .for_each(|text| print_line(format!("Uncertain: {text}")));
     if lost.is_empty() && uncertain.is_empty() {
-        print_line("Assumed: each member last ran on the given directory, and not on a later copy");
+        print_line(
+            "Assumed: each directory is the one that its member last ran on, and not an older copy of it",
+        );
     }
     print_line(match (lost.is_empty(), uncertain.is_empty()) {
         (true, true) => "Result: complete",

@@ -78,7 +78,8 @@ impl Recorder {
                         revision,
                         reason,
                         "stopped recording the source's changes: mirroring will stall if the \
-                         source compacts later revisions before the first copy has finished"
+                         source compacts the unrecorded revisions before its snapshot has been \
+                         imported"
                     );
                 }
             }
@@ -177,7 +178,7 @@ impl Backlog {
         let mut applied_batches = 0;
         while applied_batches < self.recorded_batches.load(Ordering::Acquire) {
             let batch = self.next_batch().map_err(|source| EngineError::Io {
-                context: "reading the changes that were made during the first copy".to_owned(),
+                context: "reading the recorded changes of the source".to_owned(),
                 source,
             })?;
             let outcome = applier.apply_mirrored(&batch)?;

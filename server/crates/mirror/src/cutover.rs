@@ -71,7 +71,7 @@ pub enum CutoverError {
     #[error("not started: {0}")]
     Rejected(String),
     /// The outcome is unknown. The leader will complete or abort it.
-    #[error("the result is not known yet, run `mirror status` in a few seconds: {0}")]
+    #[error("the result is not known yet; run `mirror status` in a few seconds: {0}")]
     OutcomeUnknown(String),
     /// The attempt was aborted, and can be retried.
     #[error("cancelled, the authoritative cluster has not changed: {0}")]
@@ -160,7 +160,7 @@ impl Mirror {
 
         match self.resync_auth().await {
             Ok(true) => {}
-            Ok(false) => blockers.push("users or roles have just changed, try again".to_owned()),
+            Ok(false) => blockers.push("users or roles have just changed; try again".to_owned()),
             Err(error) => blockers.push(format!("cannot read users and roles: {error}")),
         }
 
@@ -284,7 +284,7 @@ impl Mirror {
 
         if remote.compact_revision != local.compact_revision {
             return Err(comparison_error(
-                &"one cluster was just compacted, try again",
+                &"one of the clusters was just compacted; try again",
             ));
         }
         if remote.hash == local.hash {
@@ -428,7 +428,7 @@ impl Mirror {
 
         // Checked last, because the alarm does not block auth changes.
         if self.has_replayed_auth_changes() || !self.is_auth_in_sync().await? {
-            let reason = "users or roles have just changed, try again".to_owned();
+            let reason = "users or roles have just changed; try again".to_owned();
             return Err(IngestError::Rejected(reason));
         }
 

@@ -174,7 +174,7 @@ async fn verify_history(
             Err(_) if revision < newest => true,
             Err(_) => {
                 return Err(Status::unavailable(format!(
-                    "cannot verify {endpoint}: it {COMPACTED} {newest}, this member's latest"
+                    "cannot verify {endpoint}: it {COMPACTED} {newest}, which is this member's latest revision"
                 )));
             }
         };

@@ -295,8 +295,9 @@ impl Mirror {
                 last_progress = Instant::now();
             } else if last_progress.elapsed() > idle_timeout {
                 self.idle_watch_timeouts.fetch_add(1, Ordering::Relaxed);
-                let status =
-                    Status::unavailable("no events received although the source has changes");
+                let status = Status::unavailable(
+                    "the watch delivers no events, although the source has newer revisions",
+                );
                 return Err(IngestError::Watch(status));
             }
 
@@ -394,7 +395,9 @@ impl Mirror {
         let is_fenced = alarms
             .iter()
             .any(|alarm| !known_ids.contains(&alarm.member_id));
-        Ok(is_fenced.then_some("another cluster has cut over from the source, and fenced it"))
+        Ok(is_fenced.then_some(
+            "another cluster has cut over from the source, and fenced it with a CORRUPT alarm",
+        ))
     }
 
     /// Verifies that the source has this cluster's latest changes. Comparing revisions is not

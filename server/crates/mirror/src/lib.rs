@@ -145,7 +145,9 @@ impl Mirror {
             };
             match self.propose(batch).await {
                 Ok(()) => unreported.clear(),
-                Err(error) => tracing::debug!(%error, "cannot report the forwarded writes"),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot tell the other members which writes this member has forwarded to the source")
+                }
             }
         }
     }

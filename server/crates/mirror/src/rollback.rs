@@ -223,7 +223,7 @@ impl<'a> Replay<'a> {
 
     async fn check_auth(&self) -> Result<(), IngestError> {
         if !self.mirror.is_auth_in_sync().await? {
-            let reason = "users and roles have changed since the snapshot that seeded the rollback target; recreate the target";
+            let reason = "users and roles have changed since the snapshot from which the rollback target was restored; recreate the target";
             return Err(rejected(reason));
         }
         Ok(())

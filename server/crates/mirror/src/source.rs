@@ -301,7 +301,8 @@ impl SourceCluster {
                 .err()
                 .and_then(wrong_cluster_reason)
                 .is_some();
-            (!is_another_cluster).then(|| format!("{sign}, and the source has advertised it"))
+            (!is_another_cluster)
+                .then(|| format!("{sign}, and the source has advertised it as a client URL"))
         });
 
         let (configured, advertised) = tokio::join!(join_all(configured), join_all(advertised));
@@ -457,7 +458,7 @@ impl SourceCluster {
             let total_bytes = written + part.remaining_bytes;
             if total_bytes > bytes_max {
                 return Err(save_error(&format!(
-                    "it has {total_bytes} bytes, and there is room for {bytes_max}: give this member a larger volume"
+                    "it has {total_bytes} bytes, but there is room for only {bytes_max}: give this member a larger volume"
                 )));
             }
             let result = file.write_all(&part.blob).await;

@@ -16,7 +16,7 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 
 /// The error for an artifact that none of the given keys decrypts.
 #[derive(Debug, thiserror::Error)]
-#[error("the artifact is encrypted with another key")]
+#[error("the file is encrypted with another key")]
 pub struct WrongDecryptionKey;
 
 /// The suffix of a compressed artifact. Precedes [`ENCRYPTED_SUFFIX`].
@@ -140,7 +140,7 @@ fn decompress(mut artifact: impl BufRead, name: &str, snapshot: &mut impl Write)
 fn identities(key: Option<&str>) -> anyhow::Result<IdentityFile<age::NoCallbacks>> {
     let key = key.ok_or_else(|| {
         anyhow!(
-            "the artifact is encrypted, but no key was provided; set encryptionKeyRef or --age-key-file"
+            "the file is encrypted, but no key was provided; set encryptionKeyRef or --age-key-file"
         )
     })?;
     IdentityFile::from_buffer(key.as_bytes())

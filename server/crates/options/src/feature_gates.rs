@@ -90,7 +90,7 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
     ),
     alpha(
         "SetMemberLocalAddr",
-        "connections to other members come from the first IP address in --initial-advertise-peer-urls that is not loopback",
+        "connections to other members come from the first IP address in --initial-advertise-peer-urls that is not a loopback address",
     ),
     alpha(
         "StopGRPCServiceOnDefrag",

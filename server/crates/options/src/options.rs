@@ -347,38 +347,38 @@ options! {
         .when_empty("`<name>.metastore`, or `<name>.etcd` if the binary is invoked as `etcd`");
     wal_dir: Option<PathBuf> = O::new(G::Member, "wal-dir", K::Text, "", "Directory for the Raft log, to put it on a dedicated disk.")
         .when_empty("inside the data directory");
-    snapshot_count: Option<u64> [positive] = O::new(G::Member, "snapshot-count", K::Unsigned, "10000", "Applied entries between snapshots, after which the log can be truncated.")
+    snapshot_count: Option<u64> [positive] = O::new(G::Member, "snapshot-count", K::Unsigned, "10000", "Number of applied entries between Raft snapshots. After a snapshot, the Raft log can be truncated.")
         .unit("entries")
         .when_empty("0 = the default");
-    heartbeat_interval: Duration [Duration::from_millis] = O::new(G::Member, "heartbeat-interval", K::Unsigned, "100", "Interval between leader heartbeats.")
+    heartbeat_interval: Duration [Duration::from_millis] = O::new(G::Member, "heartbeat-interval", K::Unsigned, "100", "Interval between the leader's heartbeats.")
         .unit("ms");
-    election_timeout: Duration [Duration::from_millis] = O::new(G::Member, "election-timeout", K::Unsigned, "1000", "Time without a heartbeat after which a follower starts an election; at least five heartbeat intervals, and at most 50000.")
+    election_timeout: Duration [Duration::from_millis] = O::new(G::Member, "election-timeout", K::Unsigned, "1000", "Time without a heartbeat after which a follower starts an election. It must be at least five times --heartbeat-interval, and at most 50000.")
         .unit("ms");
     _ = O::new(G::Member, "initial-election-tick-advance", K::Boolean, "true", "Shorten the wait for the first election after startup.")
         .ignored("the first election never waits longer than an election timeout");
-    listen_peer_urls: Vec<ListenUrl> = O::new(G::Member, "listen-peer-urls", K::Urls, "http://localhost:2380", "URLs to listen on for peer traffic. Listing one address with both http and https accepts plaintext and TLS on it, which allows switching without downtime.");
-    listen_client_urls: Vec<ListenUrl> = O::new(G::Member, "listen-client-urls", K::Urls, "http://localhost:2379", "URLs to listen on for clients: gRPC, and HTTP unless --listen-client-http-urls is given.");
+    listen_peer_urls: Vec<ListenUrl> = O::new(G::Member, "listen-peer-urls", K::Urls, "http://localhost:2380", "URLs to listen on for peer traffic. If one address is listed with both http and https, it accepts both plaintext and TLS, so that a cluster can switch to TLS without downtime.");
+    listen_client_urls: Vec<ListenUrl> = O::new(G::Member, "listen-client-urls", K::Urls, "http://localhost:2379", "URLs to listen on for client traffic. They serve gRPC, and also HTTP unless --listen-client-http-urls is given.");
     listen_client_http_urls: Vec<ListenUrl> = O::new(G::Member, "listen-client-http-urls", K::Urls, "", "URLs to listen on for HTTP only; --listen-client-urls then serves only gRPC.")
         .when_empty("HTTP is served on --listen-client-urls");
-    _ = O::new(G::Member, "max-snapshots", K::Unsigned, "5", "Snapshot files to keep.")
+    _ = O::new(G::Member, "max-snapshots", K::Unsigned, "5", "Maximum number of snapshot files to keep.")
         .ignored("old snapshot files are not retained");
-    _ = O::new(G::Member, "max-wals", K::Unsigned, "5", "WAL files to keep.")
+    _ = O::new(G::Member, "max-wals", K::Unsigned, "5", "Maximum number of WAL files to keep.")
         .ignored("Raft log retention is controlled by --snapshot-catchup-entries");
     memory_mlock: bool = O::new(G::Member, "memory-mlock", K::Boolean, "false", "Lock the process's memory to prevent swapping; needs `ulimit -l unlimited` or CAP_IPC_LOCK.");
     quota_backend_bytes: Option<u64> [quota] = O::new(G::Member, "quota-backend-bytes", K::Signed, "0", "Store size above which writes are rejected until space is freed.")
         .unit("bytes")
         .when_empty("0 = 2 GiB; negative = no limit");
     _ = O::new(G::Member, "backend-bbolt-freelist-type", K::Text, "", "Freelist type.").ignored(NO_BBOLT);
-    _ = O::new(G::Member, "backend-batch-interval", K::Duration, "0s", "Maximum time before a commit.").ignored(NO_BBOLT);
-    _ = O::new(G::Member, "backend-batch-limit", K::Signed, "0", "Maximum operations before a commit.").ignored(NO_BBOLT);
-    max_txn_ops: usize = O::new(G::Member, "max-txn-ops", K::Unsigned, "128", "Maximum operations in one transaction.").unit("operations");
-    max_request_bytes: usize = O::new(G::Member, "max-request-bytes", K::Unsigned, "1572864", "Maximum size of a client request. More than 255 MiB counts as 255 MiB.").unit("bytes");
-    max_concurrent_streams: u32 [|streams: u32| if streams == 0 { u32::MAX } else { streams }] = O::new(G::Member, "max-concurrent-streams", K::Unsigned32, "4294967295", "Maximum open streams per connection. The JSON gateway counts as one connection; excess requests wait.")
+    _ = O::new(G::Member, "backend-batch-interval", K::Duration, "0s", "Maximum time before the backend commits its transaction.").ignored(NO_BBOLT);
+    _ = O::new(G::Member, "backend-batch-limit", K::Signed, "0", "Maximum number of operations before the backend commits its transaction.").ignored(NO_BBOLT);
+    max_txn_ops: usize = O::new(G::Member, "max-txn-ops", K::Unsigned, "128", "Maximum number of operations in one transaction.").unit("operations");
+    max_request_bytes: usize = O::new(G::Member, "max-request-bytes", K::Unsigned, "1572864", "Maximum size of a client request. Values above 255 MiB are lowered to 255 MiB.").unit("bytes");
+    max_concurrent_streams: u32 [|streams: u32| if streams == 0 { u32::MAX } else { streams }] = O::new(G::Member, "max-concurrent-streams", K::Unsigned32, "4294967295", "Maximum number of open streams per connection. All requests to the JSON gateway share the limit of one connection, and wait when it is reached.")
         .unit("streams")
         .when_empty("0 = no limit");
     grpc_keepalive_min_time: Duration = O::new(G::Member, "grpc-keepalive-min-time", K::Duration, "5s", "Minimum interval between client pings; clients that ping more often are disconnected.")
         .when_empty("0 = 5 min");
-    grpc_keepalive_interval: Option<Duration> [keepalive_interval] = O::new(G::Member, "grpc-keepalive-interval", K::Duration, "2h0m0s", "Interval at which the server pings idle clients. Less than 1s counts as 1s.")
+    grpc_keepalive_interval: Option<Duration> [keepalive_interval] = O::new(G::Member, "grpc-keepalive-interval", K::Duration, "2h0m0s", "Interval at which the server pings idle clients. Values below 1s are raised to 1s.")
         .when_empty("0 = never");
     grpc_keepalive_timeout: Option<Duration> = O::new(G::Member, "grpc-keepalive-timeout", K::Duration, "20s", "Timeout for a keepalive ping, after which the connection is closed.")
         .when_empty("0 = never");
@@ -409,7 +409,7 @@ options! {
         .file_key("discovery-config.client.dial-timeout");
     discovery_request_timeout: Duration = O::new(G::Clustering, "discovery-request-timeout", K::Duration, "5s", "Timeout for a request to the discovery service.")
         .file_key("discovery-config.client.request-timeout");
-    discovery_keepalive_time: Duration = O::new(G::Clustering, "discovery-keepalive-time", K::Duration, "2s", "Interval of pings to the discovery service. Less than 10s counts as 10s: members disconnect clients that ping faster.")
+    discovery_keepalive_time: Duration = O::new(G::Clustering, "discovery-keepalive-time", K::Duration, "2s", "Interval of pings to the discovery service. Values below 10s are raised to 10s, because servers disconnect clients that ping too often.")
         .file_key("discovery-config.client.keepalive-time");
     discovery_keepalive_timeout: Duration = O::new(G::Clustering, "discovery-keepalive-timeout", K::Duration, "6s", "Timeout for a ping to the discovery service.")
         .file_key("discovery-config.client.keepalive-timeout");
@@ -434,7 +434,7 @@ options! {
     discovery_srv_name: String = O::new(G::Clustering, "discovery-srv-name", K::Text, "", "Suffix of the service name that --discovery-srv queries.");
     strict_reconfig_check: bool = O::new(G::Clustering, "strict-reconfig-check", K::Boolean, "true", "Reject membership changes that would cause a loss of quorum.");
     pre_vote: bool = O::new(G::Clustering, "pre-vote", K::Boolean, "true", "Use Raft pre-vote, so that a partitioned member does not disrupt the leader when it rejoins.");
-    auto_compaction_retention: String = O::new(G::Clustering, "auto-compaction-retention", K::Text, "0", "History that automatic compaction retains: a duration, or a number of revisions in 'revision' mode.")
+    auto_compaction_retention: String = O::new(G::Clustering, "auto-compaction-retention", K::Text, "0", "How much history automatic compaction keeps: a duration, or a number of revisions in 'revision' mode.")
         .unit("hours if no unit is given").when_empty("0 = no automatic compaction");
     auto_compaction_mode: String = O::new(G::Clustering, "auto-compaction-mode", K::Text, "periodic", "'periodic' or 'revision': how to interpret --auto-compaction-retention.");
     _ = O::new(G::Clustering, "v2-deprecation", K::Text, "write-only", "Deprecation stage of the v2 store.")
@@ -465,14 +465,14 @@ options! {
     cipher_suites: Vec<String> = O::new(G::Security, "cipher-suites", K::List, "", "TLS cipher suites.");
     tls_min_version: String = O::new(G::Security, "tls-min-version", K::Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3.");
     tls_max_version: String = O::new(G::Security, "tls-max-version", K::Text, "", "Maximum TLS version: TLS1.2 or TLS1.3.").when_empty("the newest");
-    cors: Vec<String> = O::new(G::Security, "cors", K::UrlsOrWildcard, "", "Origins of foreign web pages that may read and write keys. `*` allows all, which is etcd's default.")
+    cors: Vec<String> = O::new(G::Security, "cors", K::UrlsOrWildcard, "", "Origins of other websites whose pages may read and write keys from a browser (CORS). `*` allows all, which is etcd's default.")
         .when_empty("only the member's own web UI");
     host_whitelist: Vec<String> = O::new(G::Security, "host-whitelist", K::Set, "", "Allowed Host headers in HTTP requests without TLS. `*` allows all, which is etcd's default.")
-        .when_empty("every host, except that browsers must use an IP address, a local name or an advertised one");
+        .when_empty("any host, but a browser must use an IP address, a local host name or an advertised host name");
     // Auth
     auth_token: String = O::new(G::Auth, "auth-token", K::Text, "simple", "Token type: 'simple', or 'jwt,sign-method=…,pub-key=…,priv-key=…,ttl=…'.");
     bcrypt_cost: u64 = O::new(G::Auth, "bcrypt-cost", K::Unsigned, "10", "The bcrypt cost for passwords, 4 to 31; each increment doubles the hashing time.");
-    auth_token_ttl: Duration [Duration::from_secs] = O::new(G::Auth, "auth-token-ttl", K::Unsigned, "300", "TTL of a simple token after its last use.").unit("s").when_empty("0 = 300");
+    auth_token_ttl: Duration [Duration::from_secs] = O::new(G::Auth, "auth-token-ttl", K::Unsigned, "300", "Time after its last use at which a simple token expires.").unit("s").when_empty("0 = 300");
     // Monitoring
     enable_pprof: bool = O::new(G::Monitoring, "enable-pprof", K::Boolean, "false", "Serve CPU and heap profiles under /debug/pprof/.");
     extensive_metrics: bool [|metrics: String| metrics == "extensive"] = O::new(G::Monitoring, "metrics", K::Text, "basic", "'basic', or 'extensive' for histograms of gRPC calls.");
@@ -486,48 +486,48 @@ options! {
     enable_log_rotation: bool = O::new(G::Logging, "enable-log-rotation", K::Boolean, "false", "Rotate the log file: --log-outputs must name exactly one file.");
     log_rotation_config_json: String = O::new(G::Logging, "log-rotation-config-json", K::Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", "Rotation settings: file size in megabytes, days and number of old files to keep, and whether to compress them.")
         .when_empty("100 megabytes per file, and old files are never deleted");
-    warning_unary_request_duration: Duration [|time: Option<Duration>| time.unwrap_or(DEFAULT_SLOW_REQUEST_THRESHOLD)] = O::new(G::Logging, "warning-unary-request-duration", K::Duration, "300ms", "Unary requests that take longer are logged.");
+    warning_unary_request_duration: Duration [|time: Option<Duration>| time.unwrap_or(DEFAULT_SLOW_REQUEST_THRESHOLD)] = O::new(G::Logging, "warning-unary-request-duration", K::Duration, "300ms", "Log a warning for each unary request that takes longer than this.");
     // Tracing
     enable_distributed_tracing: bool = O::new(G::Tracing, "enable-distributed-tracing", K::Boolean, "false", "Send traces of requests to an OpenTelemetry collector.");
     distributed_tracing_address: String = O::new(G::Tracing, "distributed-tracing-address", K::Text, "localhost:4317", "Address of the collector.");
     distributed_tracing_service_name: String = O::new(G::Tracing, "distributed-tracing-service-name", K::Text, "etcd", "Service name in traces.");
     distributed_tracing_instance_id: String = O::new(G::Tracing, "distributed-tracing-instance-id", K::Text, "", "Id of this member in traces.")
         .when_empty("none");
-    distributed_tracing_sampling_rate: i64 = O::new(G::Tracing, "distributed-tracing-sampling-rate", K::Signed, "0", "Samples per million requests, unless the caller has made a sampling decision.")
+    distributed_tracing_sampling_rate: i64 = O::new(G::Tracing, "distributed-tracing-sampling-rate", K::Signed, "0", "Number of requests to trace per million. If the client has made a sampling decision, that decision applies instead.")
         .when_empty("0 = only requests that the caller samples");
     // Features
     corrupt_check_time: Option<Duration> = O::new(G::Features, "corrupt-check-time", K::Duration, "0s", "Interval between corruption checks, which compare the members' hashes.")
         .when_empty("0 = never");
     compact_hash_check_time: Duration = O::new(G::Features, "compact-hash-check-time", K::Duration, "1m0s", "Interval between comparisons of the members' hashes at the last compaction; requires the CompactHashCheck feature gate.");
-    compaction_batch_limit: usize [compaction_batch_limit] = O::new(G::Features, "compaction-batch-limit", K::Signed, "0", "Revisions deleted per compaction batch.")
+    compaction_batch_limit: usize [compaction_batch_limit] = O::new(G::Features, "compaction-batch-limit", K::Signed, "0", "Maximum number of revisions that one compaction batch deletes.")
         .unit("revisions").when_empty("0 = 1000");
     compaction_sleep_interval: Duration [|delay: Option<Duration>| delay.unwrap_or(DEFAULT_COMPACTION_SLEEP)] = O::new(G::Features, "compaction-sleep-interval", K::Duration, "0s", "Delay between compaction batches.")
         .when_empty("0 = 10 ms");
     watch_progress_notify_interval: Duration [progress_interval] = O::new(G::Features, "watch-progress-notify-interval", K::Duration, "0s", "Interval of progress notifications for watchers that request them; at least 100 ms.")
         .when_empty("0 = 10 min");
-    warning_apply_duration: Duration = O::new(G::Features, "warning-apply-duration", K::Duration, "100ms", "Requests that take longer to apply are logged.");
+    warning_apply_duration: Duration = O::new(G::Features, "warning-apply-duration", K::Duration, "100ms", "Log a warning for each request that takes longer than this to apply.");
     bootstrap_defrag_threshold_megabytes: u64 = O::new(G::Features, "bootstrap-defrag-threshold-megabytes", K::Unsigned, "0", "Defragment at startup if that frees at least this many megabytes.")
         .unit("MB").when_empty("0 = never");
-    max_learners: usize [|learners: i64| usize::try_from(learners).unwrap_or(0)] = O::new(G::Features, "max-learners", K::Signed, "1", "Maximum learners in the cluster.").unit("members");
+    max_learners: usize [|learners: i64| usize::try_from(learners).unwrap_or(0)] = O::new(G::Features, "max-learners", K::Signed, "1", "Maximum number of learners in the cluster.").unit("members");
     downgrade_check_time: Option<Duration> = O::new(G::Features, "downgrade-check-time", K::Duration, "5s", "How often to check whether a downgrade is complete.").when_empty("0 = never");
-    snapshot_catchup_entries: Option<u64> [positive] = O::new(G::Features, "snapshot-catchup-entries", K::Unsigned, "5000", "Log entries to retain when a snapshot is taken, so that slow followers can catch up.").unit("entries").when_empty("0 = the default");
+    snapshot_catchup_entries: Option<u64> [positive] = O::new(G::Features, "snapshot-catchup-entries", K::Unsigned, "5000", "Number of Raft log entries to keep when a snapshot is taken, so that slow followers can catch up.").unit("entries").when_empty("0 = the default");
     // MetaStore
-    engine: Engine = O::new(G::MetaStore, "engine", K::Choice(&["rocksdb", "memory"]), "rocksdb", "Storage engine: on disk in RocksDB, or in memory with the log and a snapshot file on disk.");
-    enable_http_api: bool = O::new(G::MetaStore, "enable-http-api", K::Boolean, "false", "Serve the plain HTTP API under /kv and /leases. A reverse proxy's rules for etcd may not cover these paths. It needs the JSON gateway, --enable-grpc-gateway.");
-    enable_http_cert_auth: bool = O::new(G::MetaStore, "enable-http-cert-auth", K::Boolean, "false", "With --client-cert-auth, let a client certificate identify its user over HTTP too: in the web UI, the JSON gateway and the plain HTTP API. A reverse proxy then lends the user of its certificate to all its clients.");
-    enable_ui: bool = O::new(G::MetaStore, "enable-ui", K::Boolean, "true", "Serve the web UI under /ui/. It needs the JSON gateway, --enable-grpc-gateway.");
+    engine: Engine = O::new(G::MetaStore, "engine", K::Choice(&["rocksdb", "memory"]), "rocksdb", "Storage engine. 'rocksdb' keeps the data on disk. 'memory' keeps it in memory, and makes it durable with the Raft log and a snapshot file.");
+    enable_http_api: bool = O::new(G::MetaStore, "enable-http-api", K::Boolean, "false", "Serve the plain HTTP API under /kv and /leases. Requires --enable-grpc-gateway. etcd does not have these paths, so the access rules of an existing reverse proxy may not cover them.");
+    enable_http_cert_auth: bool = O::new(G::MetaStore, "enable-http-cert-auth", K::Boolean, "false", "With --client-cert-auth, let a client certificate identify its user over HTTP too: in the web UI, the JSON gateway and the plain HTTP API. Behind a reverse proxy, every client is then authenticated as the user in the proxy's certificate.");
+    enable_ui: bool = O::new(G::MetaStore, "enable-ui", K::Boolean, "true", "Serve the web UI under /ui/. Requires --enable-grpc-gateway.");
     ui_read_only: bool = O::new(G::MetaStore, "ui-read-only", K::Boolean, "false", "Remove all write actions from the web UI under /ui/. Does not restrict the API.");
-    audit_level: Option<AuditLevel> [|level: String| AuditLevel::parse(&level)] = O::new(G::MetaStore, "audit-level", K::Choice(&["none", "admin", "writes", "reads"]), "admin", "Which calls get a line in the log: administrative calls, failed logins, denials, and range deletions and lease revocations that remove several keys; also all writes; or also reads. Unless this option is given, a --log-level above info turns the audit log off.");
-    enable_early_watch_progress: bool = O::new(G::MetaStore, "enable-early-watch-progress", K::Boolean, "true", "Send a watch its progress notification right after its client reads a prefix of the watched keys, or after the client's transaction on a watched key fails. This applies only to watches with progress notifications, on streams that have requested progress before. It makes consistent reads and conflicting updates of a kube-apiserver up to 100 ms faster.");
-    enable_slow_leader_transfer: bool = O::new(G::MetaStore, "enable-slow-leader-transfer", K::Boolean, "true", "Hand over the leadership if this member is much slower than its peers for 15 election timeouts, or its disk is frozen. If false, a leader stays, and keeps its clients.");
-    client_threads: usize [client_threads] = O::new(G::MetaStore, "client-threads", K::Unsigned, "0", "Threads that serve clients.").unit("threads").when_empty("0 = one per two CPUs");
-    memory_budget_bytes: u64 = O::new(G::MetaStore, "memory-budget-bytes", K::Unsigned, "0", "Memory budget of the member. It sizes the caches, and the memory beyond which requests are throttled. It does not limit the `memory` engine's data.")
+    audit_level: Option<AuditLevel> [|level: String| AuditLevel::parse(&level)] = O::new(G::MetaStore, "audit-level", K::Choice(&["none", "admin", "writes", "reads"]), "admin", "Which requests the audit log records. 'admin' records administrative requests, failed logins, denied requests, and deletions or lease revocations that remove several keys. 'writes' adds all other writes, and 'reads' adds reads too. Unless this option is given, a --log-level above info turns the audit log off.");
+    enable_early_watch_progress: bool = O::new(G::MetaStore, "enable-early-watch-progress", K::Boolean, "true", "Make kube-apiserver's consistent reads and conflicting updates up to 100 ms faster, by sending watch progress notifications before they are requested. A notification is sent right after a client reads a prefix of the keys that it watches, or after its transaction on a watched key fails. This applies only to watches with progress notifications, on streams that have requested progress before.");
+    enable_slow_leader_transfer: bool = O::new(G::MetaStore, "enable-slow-leader-transfer", K::Boolean, "true", "Transfer leadership to another member if this member is much slower than its peers for 15 election timeouts, or if its storage is stalled. If false, such a member remains the leader and does not disconnect its clients.");
+    client_threads: usize [client_threads] = O::new(G::MetaStore, "client-threads", K::Unsigned, "0", "Number of threads that serve clients.").unit("threads").when_empty("0 = one per two CPUs");
+    memory_budget_bytes: u64 = O::new(G::MetaStore, "memory-budget-bytes", K::Unsigned, "0", "How much memory the member should use. The sizes of its caches, and the memory use at which it throttles requests, are derived from this budget. The budget does not limit the data of the `memory` engine.")
         .unit("bytes").when_empty("0 = the limit of the cgroup, or 512 MiB without one");
     max_key_bytes: usize [|bytes: usize| if bytes == 0 { usize::MAX } else { bytes }] = O::new(G::MetaStore, "max-key-bytes", K::Unsigned, "32768", "Maximum length of a key that a client creates through this member. Existing keys can be longer.")
         .unit("bytes").when_empty("0 = no limit, as in etcd");
-    scrub_interval: Option<Duration> = O::new(G::MetaStore, "scrub-interval", K::Duration, "24h0m0s", "Interval between scrubs, which read the store, the snapshot and the log to find corruption.")
+    scrub_interval: Option<Duration> = O::new(G::MetaStore, "scrub-interval", K::Duration, "24h0m0s", "Interval between scrubs. A scrub reads the store, the snapshot and the Raft log to find corruption.")
         .when_empty("0 = only with `metastorectl scrub`");
-    scrub_bytes_per_second: u64 = O::new(G::MetaStore, "scrub-bytes-per-second", K::Unsigned, "8388608", "Rate limit of a scrub. It does not apply while another member is waiting for the scrub.")
+    scrub_bytes_per_second: u64 = O::new(G::MetaStore, "scrub-bytes-per-second", K::Unsigned, "8388608", "Maximum rate at which a scrub reads from the disk. The limit does not apply while another member is waiting for the scrub to finish.")
         .unit("bytes").when_empty("0 = no limit");
     mirror_endpoints: Vec<String> = O::new(G::MetaStore, "mirror-endpoints", K::Set, "", "URLs of a running etcd (the source) to mirror for a live migration. All members need the same URLs. After the cutover, only `metastorectl rollback` uses them.")
         .when_empty("no mirroring");
@@ -536,7 +536,7 @@ options! {
     mirror_key: Option<PathBuf> = O::new(G::MetaStore, "mirror-key", K::Text, "", "Private key of --mirror-cert.").when_empty("none");
     mirror_user: String = O::new(G::MetaStore, "mirror-user", K::Text, "", "User with the root role on the source, if it has authentication enabled.").when_empty("no user");
     mirror_password_file: PathBuf = O::new(G::MetaStore, "mirror-password-file", K::Text, "", "File with the password of --mirror-user.").when_empty("none");
-    mirror_allow_anonymous_clients: bool = O::new(G::MetaStore, "mirror-allow-anonymous-clients", K::Boolean, "false", "Start even though a URL that needs no certificate lets anyone use --mirror-cert or --mirror-user to read and write the source.");
+    mirror_allow_anonymous_clients: bool = O::new(G::MetaStore, "mirror-allow-anonymous-clients", K::Boolean, "false", "Start even if this member listens on a URL that requires no client certificate. Anyone who can reach that URL can then read and write the source with the permissions of --mirror-cert or --mirror-user.");
     root_password_file: Option<PathBuf> = O::new(G::MetaStore, "root-password-file", K::Text, "", "File with a new password for root, if the old one is lost. The member sets the password for the whole cluster at startup, if authentication is enabled. Remove the option afterwards.")
         .when_empty("the password is unchanged");
     // Unsafe

@@ -164,8 +164,8 @@ impl Config {
             log::record_at_any_level(
                 log::Level::Warn,
                 log::here!(),
-                "--log-level has turned off the audit log: pass --audit-level=admin to keep it, or \
-                 --audit-level=none to omit this warning",
+                "--log-level has turned off the audit log: pass --audit-level=admin to keep it, \
+                 or --audit-level=none to silence this warning",
                 &[("log-level", self.log_level.as_str().into())],
             );
         }

@@ -223,7 +223,7 @@ async fn take_snapshot(
     };
     ensure!(
         is_same_history,
-        "the cluster lacks the last revision of timeline {timeline}"
+        "the cluster lacks the last revision of timeline {timeline}; it may have been restored, or may have compacted that revision"
     );
 
     let name = bucket.snapshot_name(timeline, revision, time_ms, access_version)?;

@@ -324,7 +324,9 @@ impl<'a> PrevKvWatch<'a> {
                 if self.watch.has_prev_kv {
                     self.cache = None;
                 } else {
-                    tracing::info!("taking previous values from the cache");
+                    tracing::info!(
+                        "taking previous values from the cache, so the watch no longer needs prev_kv"
+                    );
                 }
                 return Ok(events);
             }

@@ -210,7 +210,7 @@ impl<'a> Uploader<'a> {
             if !self.has_conditional_create().await? {
                 self.ensure_single_writer(
                     number,
-                    "the object store ignores If-None-Match; run only one archiver",
+                    "the object store ignores If-None-Match, so two archivers could overwrite each other's files; run only one archiver",
                 )
                 .await?;
             }

@@ -47,11 +47,15 @@ pub fn clean(object: &Object, manifest: &mut Value) -> Option<&'static str> {
         NAMESPACES => remove(manifest, "", &["spec"]),
         CRDS => {
             convert_crd(manifest);
-            return Some("kubectl rejects custom resources until their CRD exists, so apply twice");
+            return Some(
+                "kubectl rejects custom resources until their CRD exists, so apply the manifests twice",
+            );
         }
         SERVICES => return clean_service(object, manifest),
         CLAIMS if object.is_ephemeral_claim() => {
-            return Some("was an ephemeral volume, and blocks a new Pod with the old name");
+            return Some(
+                "was an ephemeral volume; once applied, it blocks a new Pod that has the old Pod's name",
+            );
         }
         NODES => {
             let is_condition = |taint: &Value| {
@@ -149,7 +153,7 @@ fn clean_service(object: &Object, manifest: &mut Value) -> Option<&'static str> 
         if !port["nodePort"].is_null() && !was_requested(object, &pointer) {
             remove(port, "", &["nodePort"]);
             warning = Some(
-                "gets new node ports if it is created again, and a new cluster IP unless it names one",
+                "gets new node ports if it is created again, and a new cluster IP unless the manifest specifies one",
             );
         }
     }

@@ -17,12 +17,12 @@ const OTHER_VOLUME: Reason =
     Reason::omit("a PVC with the same name exists, but does not name this PV in spec.volumeName");
 const OTHER_CLAIM: Reason = Reason::omit("belongs to another PVC now");
 const TERMINATING: Reason = Reason::omit(
-    "marked for deletion; make sure that its policy is Retain, and repeat this when it is gone",
+    "marked for deletion; make sure that its reclaim policy is Retain, and repeat this command when the PV is gone",
 );
 
-const NOT_RETAINED: &str = "the reclaim policy is not Retain, so a restored controller can delete the disk; set it before you apply anything";
+const NOT_RETAINED: &str = "the reclaim policy is not Retain, so a restored controller can delete the disk; set the policy to Retain before you apply anything";
 const GONE: &str =
-    "the PV no longer exists; find out whether its disk does before you apply the PV";
+    "the PV no longer exists; find out whether its disk still exists before you apply the PV";
 
 /// The cluster's current PVs, and the PVCs of those that are printed.
 pub struct LiveVolumes<'a> {

@@ -25,7 +25,7 @@ pub(super) const GET_FLAGS: &[FlagSpec] = &[
         "consistency",
         Kind::Text,
         "l",
-        "l for linearizable, or s for serializable, which is faster but may be stale",
+        "Read consistency: l (linearizable) or s (serializable, which is faster but may return stale data)",
     ),
     text_flag("order", "Sort order: ASCEND (default) or DESCEND"),
     text_flag(
@@ -74,7 +74,10 @@ pub(super) const DEL_FLAGS: &[FlagSpec] = &[
     boolean_flag("prefix", "Delete all keys with the prefix <key>"),
     boolean_flag("prev-kv", "Show the deleted keys and values"),
     boolean_flag("from-key", "Delete all keys greater than or equal to <key>"),
-    boolean_flag("range", "Delete a range without the two-second delay"),
+    boolean_flag(
+        "range",
+        "Delete a range at once, without the warning and the two-second delay in which you can cancel",
+    ),
 ];
 
 pub(super) const COMMANDS: &[Command] = &[

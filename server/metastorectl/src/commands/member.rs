@@ -19,7 +19,7 @@ pub(super) const COMMANDS: &[Command] = &[
             text_flag("peer-urls", "Comma-separated peer URLs of the new member"),
             boolean_flag(
                 "learner",
-                "Add it as a learner, so that it catches up before it counts towards the quorum",
+                "Add the member as a learner, so that it catches up before it counts towards the quorum",
             ),
         ],
         |context| Box::pin(add(context)),
@@ -46,7 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "consistency",
             Kind::Text,
             "l",
-            "l for linearizable, or s for serializable, which works without a leader",
+            "Read consistency: l (linearizable) or s (serializable, which works without a leader)",
         )],
         |context| Box::pin(list(context)),
     ),

@@ -48,13 +48,13 @@ pub(super) const COMMANDS: &[Command] = &[
     command(
         &["cutover"],
         "",
-        "Make this cluster authoritative instead of the cluster that it mirrors. Briefly pauses writes",
+        "Finish a live migration: stop mirroring, and make this cluster authoritative. Briefly pauses writes",
         &[
             boolean_flag("dry-run", "Only list the problems that block a cutover"),
             MAX_PAUSE_FLAG,
             boolean_flag(
                 "accept-data-loss",
-                "Use if the source cluster is lost: continue without the writes that were not mirrored. Rejected if the source responds, even with an error",
+                "Cut over although the source cluster is permanently down. Writes that were not mirrored are lost. The cutover is rejected if the source still responds, even with an error",
             ),
             boolean_flag(
                 "accept-direct-writers",
@@ -147,7 +147,7 @@ async fn status(context: Context) -> Result<(), Failure> {
         text += &format!("\nthe source is {}", describe_source(&response));
     }
     if response.has_rolled_back {
-        text += "\nthis cluster has rolled back to that source: an etcd that it mirrored before has stale data";
+        text += "\nthis cluster has rolled back to that source; any etcd that it mirrored before has stale data";
     }
     if response.compared_revision > 0 {
         text += &format!(
@@ -292,7 +292,7 @@ async fn rollback(context: Context) -> Result<(), Failure> {
         max_pause_milliseconds: max_pause_milliseconds(&context),
     };
     eprintln!(
-        "Starting the rollback. Ctrl-C does not cancel it: the leader goes on, and \
+        "Starting the rollback. Ctrl-C does not cancel it: the leader continues it, and \
          {KEEP_THE_TARGET}. `mirror status` shows the progress and the outcome."
     );
     let mut mirror = client.mirror();

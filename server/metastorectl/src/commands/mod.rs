@@ -150,13 +150,13 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "command-timeout",
         Kind::Duration,
         "5s",
-        "Timeout for short-running commands. It does not apply to watches and locks, and only if set to snapshots, hashes, defragmentation and physical compaction",
+        "Timeout for short-running commands. Watches and locks have no timeout. Snapshots, hashes, defragmentation and physical compaction have one only if you set this flag",
     ),
     flag(
         "keepalive-time",
         Kind::Duration,
         "2s",
-        "Interval of keepalive pings. Values below 10s count as 10s; 0 disables pings",
+        "Interval of keepalive pings. Values below 10s are raised to 10s; 0 disables pings",
     ),
     flag(
         "keepalive-timeout",

@@ -232,8 +232,8 @@ async fn usage(context: Context) -> Result<(), Failure> {
     };
     if !problems.is_empty() {
         eprintln!(
-            "Warning: the member is unhealthy ({problems}). Sizes may be stale, and write rates \
-             too low: rejected writes are not counted."
+            "Warning: the member is unhealthy ({problems}). Sizes may be stale. Write rates may \
+             be too low, because rejected writes are not counted."
         );
     }
 

@@ -369,7 +369,7 @@ impl Directory {
         let suspicion = match inconsistency {
             Some(_) => Some("is inconsistent, and may hold wrong data"),
             None if may_have_diverged => {
-                Some("may have failed a hash comparison, and hold wrong data")
+                Some("may have failed a hash comparison, and may hold wrong data")
             }
             None => None,
         };

@@ -53,8 +53,8 @@ pub(super) fn doubt(
     // The others are then likely to be copies too, which nothing would show.
     if let Some(id) = outdated.iter().find(|id| own_term(**id).is_some()) {
         return Some(format!(
-            "the directory of member {id:x} is an old copy, since that member has campaigned in a \
-             later term; if the others are current, leave it out"
+            "the directory of member {id:x} is an old copy, since that member has campaigned in \
+             a later term; if the other directories are current, leave this one out"
         ));
     }
 
@@ -66,8 +66,8 @@ pub(super) fn doubt(
         |voters: &BTreeSet<u64>| 2 * voters.iter().filter(lacks_commit).count() >= voters.len();
     voter_sets.iter().all(had_no_quorum).then(|| {
         format!(
-            "some of the directories are old copies: a quorum has stored {}, but too few of them \
-             have it",
+            "some of the directories are old copies: a quorum has stored {}, but too few of the \
+             directories contain that entry",
             describe(history.committed)
         )
     })

@@ -195,7 +195,7 @@ pub(super) fn run(
     };
     if gaps_again != gaps {
         return Err(Failure::error(
-            "its read errors vary; copy the files to another disk first",
+            "its read errors vary from one attempt to the next; copy the files to another disk first",
         ));
     }
 
