@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 mod backups;
+mod cached_pass;
 mod faults;
 mod history;
 mod isolation;
