@@ -157,7 +157,11 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
             break;
         }
 
-        tracing::info!(?snapshot, ?live, "taking another snapshot");
+        tracing::info!(
+            ?snapshot,
+            ?live,
+            "cannot confirm the snapshot's hash; taking another snapshot"
+        );
         let next_file = file.with_extension("next");
         let now = Timestamp::now();
         match take_snapshot(settings, &next_file).await {
@@ -167,12 +171,14 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
                 (snapshot, live) = next;
             }
             Err(error) => {
-                tracing::warn!(%error, "keeping the earlier snapshot");
+                tracing::warn!(%error, "failed to take another snapshot; keeping the earlier one");
                 break;
             }
         }
     }
-    let hash = live.inspect_err(|error| tracing::warn!(%error, "the backup has no hash"));
+    let hash = live.inspect_err(
+        |error| tracing::warn!(%error, "failed to get the member's hash to verify the backup with"),
+    );
     let created_at = Some(created_at);
     let revision = snapshot.revision;
     let hash = hash.ok();
@@ -318,7 +324,10 @@ pub async fn download_snapshot(
             return anyhow::Ok(None);
         };
         let hash = client.hash_kv(revision).await;
-        let hash = hash.inspect_err(|error| tracing::info!(%error, "cannot get the hash yet"));
+        let hash = hash.inspect_err(|error| {
+            tracing::info!(%error, "failed to get the member's \
+            hash; retrying after the download")
+        });
         Ok(hash.ok())
     };
     let download = async {
@@ -398,7 +407,7 @@ async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
     {
         tracing::warn!(
             error = format_error_chain(&error),
-            "cannot record the verification"
+            "failed to record the verification in the backup's manifest"
         );
     }
     Ok(report)

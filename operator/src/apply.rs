@@ -441,7 +441,10 @@ impl Applier<'_> {
         for claim in api.list(&ListParams::default().labels(&selector)).await? {
             if is_foreign_claim(&claim, cluster_id) {
                 let claim = claim.name_any();
-                tracing::info!(claim, "keeping a volume that is not this cluster's");
+                tracing::info!(
+                    claim,
+                    "keeping a PVC that is a copy, or has another cluster's data"
+                );
                 continue;
             }
             ignore_not_found(

@@ -57,7 +57,7 @@ pub fn read(map: &ConfigMap) -> anyhow::Result<PersistedState> {
         managed_users: json(map, MANAGED_USERS_KEY).unwrap_or_else(|error| {
             tracing::warn!(
                 error = format!("{error:#}"),
-                "ignoring the record of managed users"
+                "the record of managed users in the identity ConfigMap is malformed; ignoring it"
             );
             Default::default()
         }),

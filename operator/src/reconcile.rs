@@ -153,7 +153,7 @@ pub async fn reconcile_once(
         tracing::warn!(
             namespace,
             cluster = name,
-            "the Lease may have expired; skipping the action"
+            "the leader election Lease may have expired; skipping a destructive action"
         );
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }

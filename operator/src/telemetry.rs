@@ -123,7 +123,7 @@ impl Telemetry {
         )?;
         let archive_behind = cluster_gauge(
             "metastore_operator_archive_behind",
-            "1 while the archive of a cluster is behind.",
+            "1 while a cluster's history archive is behind.",
             &[],
         )?;
         let last_backup = cluster_gauge(
@@ -150,14 +150,15 @@ impl Telemetry {
         let undecodable_objects = IntGaugeVec::new(
             Opts::new(
                 "metastore_operator_undecodable_objects",
-                "1 for each object that is skipped.",
+                "1 for each object that the operator skips because it cannot be decoded.",
             ),
             &["kind", "namespace", "name"],
         )?;
         let unready_users = IntGaugeVec::new(
             Opts::new(
                 "metastore_operator_unready_users",
-                "1 for each user that is not ready, unless its cluster defers it on purpose.",
+                "1 for each user that is not ready, unless it is only waiting for a cluster that \
+                 is paused, hibernated or not yet cut over.",
             ),
             &["namespace", "name"],
         )?;

@@ -55,7 +55,8 @@ impl Applier<'_> {
 
         let result = merge(&self.api::<Pod>(), &names::pod(member), &patch).await;
         if let Err(error) = ignore_not_found(result) {
-            tracing::warn!(member, %error, "cannot change the label {}", names::SERVING_LABEL);
+            tracing::warn!(member, %error, "failed to change the label {} of the member's \
+                Pod", names::SERVING_LABEL);
         }
     }
 }

@@ -135,7 +135,10 @@ fn add_schedule(
     let cron_schedule = match Schedule::parse(&spec.schedule, &spec.time_zone) {
         Ok(cron_schedule) => cron_schedule,
         Err(error) => {
-            let message = format!("see the schedule {}: {error}", schedule.name_any());
+            let message = format!(
+                "the MetaStoreBackupSchedule {} cannot run: {error}",
+                schedule.name_any()
+            );
             observed.schedule_problem = Some((reasons::INVALID_SCHEDULE, message));
             return;
         }

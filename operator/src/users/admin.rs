@@ -180,7 +180,9 @@ impl<'a> AdminSession<'a> {
         let mut remaining = BTreeSet::new();
         for user in recorded {
             if !self.is_member_available || !self.context.leadership.is_held() {
-                bail!("the member or the Lease was lost");
+                bail!(
+                    "the member is unavailable, or this operator replica is no longer the leader"
+                );
             }
             tracing::info!(namespace, cluster, user, "removing a user");
             let result = client.remove_user(&user).await;
@@ -237,7 +239,8 @@ impl<'a> AdminSession<'a> {
         if observed.is_unmanaged() {
             let message = format!(
                 "the cluster has a user {name} that the operator did not create. Choose another \
-                 name, or hand the user over as the guide \"Connect an application\" describes"
+                 name, or let the operator manage the user, as described in the guide \"Connect an \
+                 application\""
             );
             return Err(rejection(reasons::NAME_CONFLICT, message));
         }
@@ -256,8 +259,8 @@ impl<'a> AdminSession<'a> {
         let has_replaced = applied.is_some() && login.as_ref().is_ok_and(|it| !it.is_current);
         if is_takeover && has_replaced && user.spec.authentication == Authentication::Password {
             let note = format!(
-                "the existing user {name} had another password, which was replaced with the one in \
-                 the Secret {}",
+                "the existing user {name} had a different password, which was replaced with the \
+                 one in the Secret {}",
                 names::user_secret(&user.name_any())
             );
             let reason = reasons::PASSWORD_REPLACED;
@@ -344,9 +347,9 @@ impl<'a> AdminSession<'a> {
         let manager = secret.labels().get(names::MANAGED_BY_LABEL);
         if is_adoption && !is_current && manager.is_some_and(|it| it == names::MANAGED_BY) {
             let message = format!(
-                "the user {name} already exists, with another password than the one that was \
-                 generated in the Secret {secret_name}. Put its password into that Secret, or \
-                 replace the Secret with one of your own to set a new password"
+                "the user {name} already exists, and its password differs from the generated one \
+                 in the Secret {secret_name}. Put the user's password into that Secret, or replace \
+                 the Secret with one of your own to set a new password"
             );
             return Err(rejection(reasons::PASSWORD_REQUIRED, message));
         }

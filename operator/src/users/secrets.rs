@@ -126,9 +126,9 @@ impl<'a> UserSecrets<'a> {
                 Some(holder) => {
                     remark = tls.client_auth.then(|| {
                         format!(
-                            "the Secret {name} has no certificate, because the one in {} names \
-                             {holder}: replace that with one that has neither a common name nor \
-                             a member's host name",
+                            "the Secret {name} has no certificate, because the shared client \
+                             certificate in the Secret {} identifies {holder}: replace it with a \
+                             certificate that has neither a common name nor a member's host name",
                             shared.name_any()
                         )
                     });
@@ -194,8 +194,8 @@ impl<'a> UserSecrets<'a> {
             Some(issuer) if tls.client.client_auth => issuer,
             _ => {
                 let message = format!(
-                    "the MetaStoreCluster {cluster} ignores certificates: set its \
-                     tls.client.clientAuth, or create a user with a password"
+                    "the MetaStoreCluster {cluster} does not authenticate clients by certificate: \
+                     set its tls.client.clientAuth, or create a user with a password"
                 );
                 return Err(rejection(reasons::CERTIFICATE_UNAVAILABLE, message));
             }
@@ -326,8 +326,9 @@ impl<'a> UserSecrets<'a> {
                 return Ok(vec![("ca.crt", bundle), file("tls.crt"), file("tls.key")]);
             }
             Some(Err(VerifyError::UnknownAuthority(_))) => format!(
-                "the new certificate is from another CA than the cluster's, so it is not in use \
-                 yet. If this lasts, have the cluster's reissued: `kubectl delete secret {} {}`",
+                "the user's new certificate is from another CA than the one that the members \
+                 trust, so it is not in use yet. If this persists, make cert-manager reissue the \
+                 cluster's certificates: `kubectl delete secret {} {}`",
                 secrets.server, secrets.client
             ),
             Some(Err(_)) | None => format!(

@@ -145,7 +145,7 @@ pub const BOOLEANS: TypedKeys = TypedKeys {
         "ui-read-only",
     ],
     pattern: "^(true|false)$",
-    message: "a switch must be true or false",
+    message: "a boolean must be true or false",
 };
 
 /// Keys with a list.
@@ -186,8 +186,8 @@ pub(crate) fn schema(_: &mut SchemaGenerator) -> Schema {
         .collect();
     rules.push(key_rule(
         &format!("!(key in {known:?})"),
-        "extraConfig has a key that is unknown, has no effect, or is set by the operator (identity, \
-         addresses, certificates, bootstrap)",
+        "extraConfig has a key that is unknown, has no effect, or is set by the operator \
+         (identity, addresses, certificates, bootstrap)",
     ));
     rules.extend(TYPED_KEYS.map(
         |TypedKeys {

@@ -95,7 +95,7 @@ pub(crate) fn with_requests(
 /// The ServiceAccount of a cluster's Pods.
 #[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
-#[x_kube(validation = Rule::new("self.name == '' || self.labels.size() + self.annotations.size() == 0").message("labels and annotations apply only to the ServiceAccount that the operator creates: remove them or name"))]
+#[x_kube(validation = Rule::new("self.name == '' || self.labels.size() + self.annotations.size() == 0").message("labels and annotations apply only to the ServiceAccount that the operator creates: remove them, or remove the name field"))]
 #[serde(default = "ServiceAccountSpec::default", rename_all = "camelCase")]
 pub struct ServiceAccountSpec {
     /// An existing ServiceAccount. If empty, the operator creates `<cluster>`, without any

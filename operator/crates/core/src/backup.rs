@@ -162,8 +162,10 @@ pub fn recreated_backup_status(
         // Reject the backup instead of returning `None`: running it again would store today's data
         // under an old backup's name.
         if !path.starts_with(&format!("{namespace}/")) || path.contains("..") {
-            let message =
-                format!("{path} belongs to another namespace: restore it with source.artifact");
+            let message = format!(
+                "the artifact {path} belongs to another namespace: to restore it, name it in \
+                 source.artifact instead"
+            );
             let kind = conditions::COMPLETE;
             let reason = reasons::ALREADY_STARTED;
             return Some(BackupStatus {
@@ -573,7 +575,7 @@ impl<'a> BackupTransition<'a> {
             JobReport::Lost(text) => text.clone(),
             other => format!("{other:?}"),
         };
-        let message = format!("the Job's report was lost: {report}");
+        let message = format!("the Job succeeded, but its report was lost: {report}");
         self.set_condition(kind, false, reasons::UNKNOWN, message);
     }
 

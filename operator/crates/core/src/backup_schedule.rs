@@ -156,7 +156,9 @@ pub fn decide_schedule(
         (Some((reason, message)), _) => Readiness::reconciling(reason, message),
         _ if spec.suspend => Readiness::ready(reasons::SUSPENDED, "the schedule is suspended"),
         (None, Some((name, _))) => {
-            let message = format!("the backup {name} has failed or is unverified, and is retried");
+            let message = format!(
+                "the backup {name} has failed or could not be verified: retrying with a new backup"
+            );
             Readiness::reconciling(reasons::BACKUP_FAILED, message)
         }
         (None, None) => Readiness::ready(reasons::AS_EXPECTED, "the schedule is active"),

@@ -22,7 +22,10 @@ impl Display for Action {
                 write!(f, "create the member {name}, which will {start}")
             }
             Self::SetStartMode { name, start, .. } => write!(f, "configure {name} to {start}"),
-            Self::Roll { name } => write!(f, "restart {name} with the current template"),
+            Self::Roll { name } => write!(
+                f,
+                "restart {name} with the current Pod template and configuration"
+            ),
             Self::ForceNewCluster { name } => write!(f, "restart {name} as the only member"),
             Self::Scale { name, replicas: 0 } => write!(f, "stop {name}"),
             Self::Scale { name, .. } => write!(f, "start {name}"),

@@ -108,7 +108,10 @@ pub(crate) fn health_problem(
         let cause = errors.find(|error| !error.is_empty());
         let cause = cause.map_or("the archiver Pod reports no error", String::as_str);
         let message = match &status.until {
-            Some(until) => format!("the history ends at {}: {cause}", until.0),
+            Some(until) => format!(
+                "the history archive is behind, and ends at {}: {cause}",
+                until.0
+            ),
             None => format!("archiving has not started: {cause}"),
         };
         return Some((reasons::HISTORY_BEHIND, message));
@@ -122,7 +125,10 @@ pub(crate) fn health_problem(
     if let Some(time) = status.last_verified.as_ref().filter(is_overdue) {
         return Some((
             reasons::BACKUP_OVERDUE,
-            format!("the history was last verified at {}", time.0),
+            format!(
+                "the daily test restore is overdue: the history was last verified at {}",
+                time.0
+            ),
         ));
     }
 
@@ -130,7 +136,10 @@ pub(crate) fn health_problem(
         .last_gap
         .as_ref()
         .filter(|gap| !context.has_elapsed(gap.0, GAP_WARNING_PERIOD))?;
-    let message = format!("the history has a gap before {}: {GAP_CAUSES}", gap.0);
+    let message = format!(
+        "the history archive has a gap before {}: {GAP_CAUSES}",
+        gap.0
+    );
     Some((reasons::HISTORY_GAP, message))
 }
 

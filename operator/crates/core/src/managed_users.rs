@@ -40,7 +40,9 @@ enum State {
 
 /// The record has no room for another user.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("the cluster has too many users for its identity ConfigMap: delete some")]
+#[error(
+    "the cluster has too many users to record in its identity ConfigMap: delete some MetaStoreUsers"
+)]
 pub struct TooManyUsers;
 
 impl ManagedUsers {

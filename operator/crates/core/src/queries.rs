@@ -297,7 +297,7 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
         return Some(format!("{name} has neither a StatefulSet nor a volume"));
     };
     if member.is_fenced {
-        return Some(format!("{name} is fenced"));
+        return Some(format!("{name} is fenced (stopped until it is replaced)"));
     }
     if has_lost_volume(member) {
         return Some(format!("the volume of {name} is gone"));

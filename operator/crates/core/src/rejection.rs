@@ -106,8 +106,9 @@ fn bootstrap_backup_error(
     let name = &observed.cluster;
     if persisted.cluster_id.is_none() && persisted.restore.is_none() {
         let message = format!(
-            "an earlier cluster with this name never finished starting. To restore {desired}, delete \
-             this object, run `kubectl delete pvc,configmap -n {} -l {}={name}`, and create it again",
+            "an earlier cluster with this name never finished starting. To restore {desired}, \
+             delete this object, run `kubectl delete pvc,configmap -n {} -l {}={name}`, and create \
+             it again",
             observed.namespace,
             names::CLUSTER_LABEL
         );
@@ -115,8 +116,9 @@ fn bootstrap_backup_error(
     }
 
     let message = format!(
-        "data from an earlier cluster with this name still exists. To use it, remove bootstrap.restore. To \
-         restore {desired}, give this cluster another name, or remove bootstrap.restore and restore in place"
+        "data from an earlier cluster with this name still exists. To use it, remove \
+         bootstrap.restore. To restore {desired}, give this cluster another name, or remove \
+         bootstrap.restore and restore in place"
     );
     Some((reasons::INVALID_SPEC, message))
 }
@@ -133,8 +135,8 @@ fn quota_error(observed: &Observation) -> Option<String> {
         used.saturating_mul(100) >= desired.saturating_mul(FULL_PERCENT.cast_signed());
     would_be_full.then(|| {
         format!(
-            "the data does not fit into a quota of {desired} bytes: raise config.quota (or, without it, \
-             storage.size), or delete keys and compact"
+            "the data does not fit into a quota of {desired} bytes: raise config.quota (or \
+             storage.size, if config.quota is not set), or delete keys and compact"
         )
     })
 }
@@ -157,8 +159,9 @@ fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Optio
         spec.bootstrap.restore.is_none() && persisted.restore.is_none() && !has_data;
     was_removed_early.then(|| {
         format!(
-            "bootstrap.restore was removed before {backup} was restored. Wait for the restore, or recreate this object \
-             with bootstrap.restore. To start empty, delete this object, the ConfigMap {} and the volumes",
+            "bootstrap.restore was removed before {backup} was restored. Wait for the restore, or \
+             recreate this object with bootstrap.restore. To start empty, delete this object, the \
+             ConfigMap {} and the volumes",
             names::identity(&observed.cluster)
         )
     })

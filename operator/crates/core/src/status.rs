@@ -405,11 +405,11 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
         .iter()
         .any(|member| has_other_storage_class(context, member))
     {
-        let message = "members are replaced to get the new storage class";
+        let message = "members must be replaced to get the new storage class";
         if !is_window_open(&spec.maintenance.window, context.now) {
             return Readiness::ready(
                 reasons::UPDATE_DEFERRED,
-                format!("{message} in the next maintenance window"),
+                format!("{message}, which will happen in the next maintenance window"),
             );
         }
         return Readiness::reconciling(reasons::REPLACING_MEMBER, message);
@@ -420,7 +420,7 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
     let is_enabling_tls = matches!(spec.tls.peer.mode, TlsMode::Allowed | TlsMode::Preferred);
     if (outdated.is_some() && !is_operator_upgrade_rollout(observed)) || is_enabling_tls {
         if !is_window_open(&spec.maintenance.window, context.now) {
-            let message = "members restart in the next maintenance window";
+            let message = "members will restart in the next maintenance window";
             return Readiness::ready(reasons::UPDATE_DEFERRED, message);
         }
         let enabling_tls =
@@ -444,17 +444,19 @@ fn members_spread(context: &Context<'_>) -> ConditionDraft {
             ..
         }) => false_condition(
             reasons::QUORUM_ON_ONE_NODE,
-            format!("a quorum runs on {value}"),
+            format!("a quorum of the members runs on the node {value}"),
         ),
         Some(FailureDomain { key, value, .. }) => false_condition(
             reasons::QUORUM_IN_ONE_ZONE,
-            format!("a quorum runs in {key}={value}"),
+            format!("a quorum of the members runs in {key}={value}"),
         ),
         None if !is_placement_known(context) => unknown_condition(
             reasons::UNKNOWN,
             "not all members have a node yet, or the voters are unknown",
         ),
-        None => as_expected("no single node or zone (if there are several) holds a quorum"),
+        None => as_expected(
+            "no single node hosts a quorum; if there are several zones, no single zone does",
+        ),
     }
 }
 
@@ -545,8 +547,8 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
                 && observed.unlabelled_members.is_empty() =>
         {
             let message = format!(
-                "the ConfigMap {}-identity records an existing cluster, but no member or PVC was found; \
-                 see \"All volumes are lost\" in the runbooks",
+                "the ConfigMap {}-identity records an existing cluster, but no member or PVC was \
+                 found; see \"All volumes are lost\" in the runbooks",
                 observed.cluster
             );
             (Availability::QuorumLost, message)
@@ -626,7 +628,8 @@ fn member_problem(
     if !down.is_empty() {
         let mut message = down.join("; ");
         if !context.spec.recovery.member_replacement.enabled {
-            message += ". Failed members are not replaced, because recovery.memberReplacement.enabled is false";
+            message += ". Failed members are not replaced, because \
+                recovery.memberReplacement.enabled is false";
         }
         return Some(false_condition(
             worst_damage(status).unwrap_or(reasons::MEMBER_DOWN),
@@ -712,7 +715,7 @@ fn all_members_updated(context: &Context<'_>) -> ConditionDraft {
     if observed.members.is_empty() {
         unknown_condition(reasons::UNKNOWN, "there are no members")
     } else if outdated.is_empty() {
-        as_expected("every member is running the desired template")
+        as_expected("every member has the desired Pod template and configuration")
     } else {
         let mut message = format!("outdated members: {}", outdated.join(", "));
         if is_rollout_deferred(observed) {
@@ -726,7 +729,8 @@ fn cluster_id_consistent(context: &Context<'_>) -> ConditionDraft {
     match context.health {
         ClusterHealth::SplitBrain => false_condition(
             reasons::SPLIT_BRAIN_SUSPECTED,
-            "members report the id of another cluster; the operator changes nothing until you have removed those members",
+            "members report the id of another cluster; the operator changes nothing until you have \
+             removed those members",
         ),
         ClusterHealth::Uninitialized | ClusterHealth::Bootstrapping => {
             unknown_condition(reasons::BOOTSTRAPPING, "there is no cluster yet")
@@ -770,7 +774,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
     let affected: Vec<_> = affected.map(|m| m.name.as_str()).collect();
     if !affected.is_empty() {
         let message = format!(
-            "the volume is gone or will be deleted with its Pod: {}",
+            "the volumes of these members are gone, or will be deleted with their Pods: {}",
             affected.join(", ")
         );
         return false_condition(reasons::CLAIM_DELETED, message);
@@ -805,7 +809,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
         Some(capacity) if capacity.quota_used_percent >= 100 && !observed.is_mirroring() => {
             let message = format!(
                 "the data needs {}% of the quota, so writes will be rejected: raise config.quota \
-                 (or, without it, storage.size), or delete keys",
+                 (or storage.size, if config.quota is not set), or delete keys",
                 capacity.quota_used_percent
             );
             false_condition(reasons::NOSPACE, message)
@@ -830,11 +834,16 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
     if let Some(name) = &backups.verification_failed {
         return false_condition(
             reasons::VERIFICATION_FAILED,
-            format!("see the backup {name}"),
+            format!(
+                "the backup {name} failed its verification, or its artifact is gone: see its status"
+            ),
         );
     }
     if let Some(name) = &backups.last_failed {
-        return false_condition(reasons::BACKUP_FAILED, format!("see the backup {name}"));
+        return false_condition(
+            reasons::BACKUP_FAILED,
+            format!("the backup {name} failed: see its status"),
+        );
     }
     if let Some((reason, message)) = &backups.schedule_problem {
         return false_condition(reason, message.clone());
@@ -847,7 +856,8 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
         let message = if backups.has_schedule {
             "a scheduled backup is missing or unverified"
         } else {
-            "the schedule of the last backup is gone: recreate it, or remove that backup's schedule label"
+            "backups have stopped because their MetaStoreBackupSchedule was deleted: recreate it \
+             or, if that was intended, remove the label metastore.io/schedule from the last backup"
         };
         return false_condition(reasons::BACKUP_OVERDUE, message);
     }
@@ -899,7 +909,7 @@ fn certificates_ready(context: &Context<'_>) -> ConditionDraft {
         Some(expiry) if expiry < context.now + MAX_EXPIRY_WARNING.min(renew_before / 2) => {
             false_condition(
                 reasons::RENEWAL_FAILED,
-                format!("a certificate expires at {expiry}"),
+                format!("a certificate has not been renewed, and expires at {expiry}"),
             )
         }
         Some(expiry) => as_expected(format!("the next certificate expires at {expiry}")),

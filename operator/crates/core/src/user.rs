@@ -155,8 +155,8 @@ pub fn user_name_error(user: &MetaStoreUser) -> Option<(&'static str, String)> {
     let is_common_name = name.len() <= MAX_COMMON_NAME_LENGTH && name.chars().all(is_plain);
     (user.spec.authentication == Authentication::Certificate && !is_common_name).then(|| {
         let message = format!(
-            "a certificate cannot name the user {name:?}: use at most {MAX_COMMON_NAME_LENGTH} \
-             letters, digits and characters of -_.:@"
+            "the user name {name:?} cannot be the common name of a certificate: use at most \
+             {MAX_COMMON_NAME_LENGTH} characters, and only letters, digits and -_.:@"
         );
         (reasons::INVALID_SPEC, message)
     })
@@ -187,7 +187,9 @@ pub fn user_wait_reason(
     let status = cluster.status.as_ref();
     let mirror = status.and_then(|status| status.mirror.as_ref());
     if mirror.is_some_and(|mirror| mirror.phase != MirrorPhase::Authoritative) {
-        let message = format!("waiting for the cutover of {name}: until then, etcd has the users");
+        let message = format!(
+            "waiting for the cutover of {name}: until then, users are managed in the source etcd"
+        );
         return Some((reasons::UNKNOWN, message));
     }
     let mut conditions = status.into_iter().flat_map(|status| &status.conditions);

@@ -149,7 +149,7 @@ fn lost_ca(context: &Context<'_>) -> Option<String> {
 /// The note of the Warning for the lost CA whose Secret was `name`.
 pub fn lost_ca_note(name: &str) -> String {
     format!(
-        "the Secret {name} is gone: creating a new CA. Whatever has a copy of the old ca.crt needs \
+        "the Secret {name} is gone: creating a new CA. Replace every copy of the old ca.crt with \
          the new one"
     )
 }

@@ -34,8 +34,8 @@ pub(crate) async fn open_store(
     let store = plugin.get::<MetaStoreBackupStore>(name).await?.spec;
     if store.pvc.is_some() {
         bail!(
-            "{name} is a volume, which only Pods can read: see `kubectl get metastorebackups`, \
-               or restore its newest backup with bootstrap.restore.latestOrEmpty"
+            "the backup store {name} is a volume, which only Pods can read: see `kubectl get \
+             metastorebackups`, or restore its newest backup with bootstrap.restore.latestOrEmpty"
         );
     }
 
@@ -64,7 +64,10 @@ pub(crate) async fn open_store(
     };
     if !location.has_key() {
         check_host(&location, endpoint.is_some()).with_context(|| {
-            format!("{name} has no credentials, and may not use this machine's")
+            format!(
+                "the backup store {name} has no credentials, and it is not safe to use this \
+                machine's credentials for it"
+            )
         })?;
     }
     location.open()

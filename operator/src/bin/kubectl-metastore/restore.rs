@@ -81,9 +81,9 @@ async fn restore_to(plugin: &Plugin, options: &Options, to: &str) -> anyhow::Res
             .is_some_and(|issuer| issuer.secrets.is_some())
     {
         eprintln!(
-            "Warning: {to} inherits spec.tls.issuer.secrets from {original}. TLS connections will fail unless \
-             those certificates also cover the Service {to} and *.{to}-peer.{}.svc. If they do not, \
-             point spec.tls.issuer.secrets of {to} at certificates for these names.",
+            "Warning: {to} inherits spec.tls.issuer.secrets from {original}. TLS connections will \
+             fail unless those certificates also cover the Service {to} and *.{to}-peer.{}.svc. If \
+             they do not, point spec.tls.issuer.secrets of {to} at certificates for these names.",
             plugin.namespace
         );
     }
@@ -105,7 +105,7 @@ async fn restore_to(plugin: &Plugin, options: &Options, to: &str) -> anyhow::Res
         .create(&PostParams::default(), &object)
         .await?;
     println!("metastorecluster/{to} created");
-    eprintln!("Note: {to} is backed up only if a MetaStoreBackupSchedule names it.");
+    eprintln!("Note: {to} is not backed up unless a MetaStoreBackupSchedule refers to it.");
     if options.wait {
         wait_for_rollout(plugin, &cluster).await
     } else {
@@ -247,8 +247,8 @@ async fn restore_in_place(
         None => {
             let backup_status = backup_object.status.unwrap_or_default();
             eprintln!(
-                "{name} will be restored to revision {}, from a backup that finished at {}. All writes after that \
-                 revision will be lost.\nType the cluster ID, {id}, to continue:",
+                "{name} will be restored to revision {}, from a backup that finished at {}. All \
+                 writes after that revision will be lost.\nType the cluster ID, {id}, to continue:",
                 backup_status.revision.unwrap_or(0),
                 backup_status
                     .finished_at

@@ -395,6 +395,8 @@ async fn backup_is_not_verified_while_its_artifact_is_gone() {
     }
     assert_eq!(
         harness.world().warnings,
-        ["VerificationFailed: see the backup b"]
+        [
+            "VerificationFailed: the backup b failed its verification, or its artifact is gone: see its status"
+        ]
     );
 }

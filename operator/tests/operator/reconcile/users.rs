@@ -478,7 +478,7 @@ async fn secret_of_a_password_user_has_a_certificate_that_names_nobody() {
         fixture.keys(),
         "ca.crt endpoint host password port username"
     );
-    fixture.assert_message_contains("names the user root");
+    fixture.assert_message_contains("identifies the user root");
 
     fixture.spec.tls = Default::default();
     fixture.sync().await;

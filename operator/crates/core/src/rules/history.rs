@@ -72,7 +72,8 @@ fn undo_step(
         }
         // A second Job could resurrect keys that clients have deleted since the first Job ran.
         JobState::Missing => fail(
-            "the undo Job is gone, and may have written keys; check with a dry run that sets `at`"
+            "the undo Job is gone, and may have written keys; to see what is left to undo, do a \
+             dry run that sets `at`"
                 .into(),
         ),
         JobState::Running => report_progress(None),
@@ -81,9 +82,11 @@ fn undo_step(
         JobState::Succeeded(JobReport::Undo(report)) => {
             Some((finish_step(undo, report), "finished"))
         }
-        JobState::Succeeded(_) => {
-            fail("the undo Job succeeded, but the report was lost; check with a dry run".into())
-        }
+        JobState::Succeeded(_) => fail(
+            "the undo Job succeeded, but the report was lost; to see what is left to undo, do \
+                a dry run"
+                .into(),
+        ),
     }
 }
 

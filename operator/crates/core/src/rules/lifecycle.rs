@@ -25,10 +25,14 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
         && context.persisted.good_spec_uid != observed.uid;
 
     Some(match (observed.is_deleting, observed.has_finalizer) {
-        (true, true) if deletes_data => {
-            Step::act(Action::DeleteData, "the policy is to delete the data")
-        }
-        (true, true) => Step::act(set_finalizer(false), "the policy is to keep the data"),
+        (true, true) if deletes_data => Step::act(
+            Action::DeleteData,
+            "the cluster is being deleted, and deletion.policy is Delete: deleting its data",
+        ),
+        (true, true) => Step::act(
+            set_finalizer(false),
+            "the cluster is being deleted, and deletion.policy is Retain: keeping its data",
+        ),
         (true, false) => Step::idle(
             Scope::Cluster,
             "the cluster is being deleted; Kubernetes garbage-collects its child objects",
@@ -67,7 +71,7 @@ pub(crate) fn pause(context: &Context<'_>) -> Option<Step> {
 /// Blocks all changes while members belong to different clusters, since a change could affect the
 /// wrong cluster.
 pub(crate) fn freeze_split_brain(context: &Context<'_>) -> Option<Step> {
-    let why = "members report a foreign cluster id";
+    let why = "members report the id of another cluster";
     (context.health == ClusterHealth::SplitBrain)
         .then(|| Step::idle(Scope::Cluster, why).degraded(reasons::SPLIT_BRAIN_SUSPECTED))
 }
@@ -120,7 +124,8 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     let step = if let Some(restarting_member) = restarting_member {
         let name = restarting_member.name.clone();
         let why = format!(
-            "the members reject all logins: {name} is restarting to reset the root password from its Secret"
+            "the members reject all logins: {name} is restarting to reset the root password from \
+             its Secret"
         );
         if restarting_member.template_hash != reset_hash
             && context.health_of(restarting_member).state == HealthState::NeedsTemplate
@@ -130,14 +135,16 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
             Step::hold(Scope::Cluster, why)
         }
     } else if context.find_member(HealthState::Repairing).is_some() {
-        let why = "the members reject all logins: a member will restart once the storage repair has finished";
+        let why = "the members reject all logins: a member will restart once the storage repair \
+            has finished";
         Step::hold(Scope::Cluster, why)
     } else {
         let is_ready = |m: &&MemberObservation| m.pod.as_ref().is_some_and(|pod| pod.is_ready);
         let name = prefer_follower(observed, observed.members.iter().filter(is_ready))?
             .name
             .clone();
-        let why = "the members reject all logins: restarting a member to reset the root password from its Secret";
+        let why = "the members reject all logins: restarting a member to reset the root password \
+            from its Secret";
         Step::act(Action::ResetRootPassword { name }, why)
     };
     Some(step.degraded(reasons::PASSWORD_REJECTED))
@@ -174,7 +181,10 @@ pub(crate) fn scale_members(context: &Context<'_>) -> Option<Step> {
         members.find(|m| m.desired_replicas != i32::from(!m.is_fenced) && !m.is_deleting)?;
     let name = &member.name;
     Some(if member.is_fenced {
-        Step::act(Action::scale(name, 0), format!("{name} is fenced"))
+        Step::act(
+            Action::scale(name, 0),
+            format!("{name} is fenced (stopped until it is replaced)"),
+        )
     } else {
         Step::act(
             Action::scale(name, 1),

@@ -60,9 +60,10 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
         // replaced first.
         (None, None) if is_needed && context.health != ClusterHealth::Healthy => return None,
         // The leftover PVC may have a different storage class, or hold a removed member's data.
-        (None, None) if observed.orphan_claims.contains(name) => {
-            clear_pending("the new member has a volume claim from an earlier attempt")
-        }
+        (None, None) if observed.orphan_claims.contains(name) => clear_pending(
+            "a PVC for the new member is left from an earlier attempt: choosing another member \
+             name",
+        ),
         (None, None) if is_needed => {
             let action = Action::AddLearner {
                 name: name.clone(),
@@ -131,7 +132,7 @@ fn wait_for_first_start(
     } else if member.template_hash != observed.desired_template_hash {
         Step::act(
             Action::roll(name),
-            "the new member is failing to start and has an older template",
+            "the new member is failing to start and has an outdated Pod template or configuration",
         )
     } else if context.health == ClusterHealth::Degraded {
         return None;
@@ -271,7 +272,8 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     } else {
         let limit = policy.max_per_hour;
         let why = format!(
-            "{name} should be replaced ({why}), but the limit of {limit} per hour is reached"
+            "{name} should be replaced ({why}), but the limit of {limit} per hour is reached \
+             (recovery.memberReplacement.maxPerHour)"
         );
         let step = Step::idle(Scope::Members, why);
         return Some(step.degraded(reasons::REPLACEMENT_RATE_LIMITED));
@@ -394,7 +396,8 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     let attempts = context.persisted.rebalance_attempts;
     if domains.is_empty() {
         let reset = Action::UpdateState(StateUpdate::Rebalance(None));
-        return attempts.map(|_| Step::act(reset, "the members are spread again"));
+        return attempts
+            .map(|_| Step::act(reset, "no single node or zone hosts a quorum any more"));
     }
 
     let delay = context
@@ -423,7 +426,7 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     let name = &prefer_follower(observed, domain.members.iter().copied())?.name;
     let change = StateUpdate::Rebalance(Some(name.clone()));
     let why = format!(
-        "{} holds a quorum: replacing {name} with a member elsewhere",
+        "{} hosts a quorum of the members: replacing {name} with a member elsewhere",
         domain.value
     );
     Some(Step::replace_member(name, change, why))
@@ -533,8 +536,8 @@ pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
     let voter = surplus_voter(context)?;
     let name = name_or_unknown(observed, voter);
     let step = if !may_remove(context, voter) {
-        let why =
-            "a voter must be removed, but too few of the others are healthy, or one is damaged";
+        let why = "a voter must be removed, but too few of the other voters are healthy, or one of \
+            them has corrupt storage";
         Step::hold(Scope::Members, why)
     } else if let Some(action) = transfer_leadership(context, voter.id) {
         Step::act(action, "transferring leadership before removing the leader")

@@ -61,7 +61,10 @@ fn non_survivors<'a>(
 /// Stops all members except the survivor. Returns `None` once their Pods are gone.
 pub(crate) fn stop_members(observed: &Observation, survivor: Option<&str>) -> Option<Step> {
     if let Some(other) = non_survivors(observed, survivor).find(|m| m.desired_replicas != 0) {
-        let why = format!("stopping {} to retire it", other.name);
+        let why = format!(
+            "stopping {} before deleting its StatefulSet; its volume is kept",
+            other.name
+        );
         return Some(Step::act(Action::scale(&other.name, 0), why));
     }
     let other = non_survivors(observed, survivor).find(|m| m.pod.is_some())?;
@@ -82,13 +85,16 @@ pub(crate) fn retire_members(observed: &Observation, survivor: Option<&str>) -> 
             // writes.
             deletes_claim: false,
         };
-        let why = format!("retiring {}; its volume is kept", other.name);
+        let why = format!(
+            "deleting the StatefulSet of {}; its volume is kept",
+            other.name
+        );
         return Some(Step::act(action, why));
     }
     let mut claims = observed.orphan_claims.iter();
     let name = claims.find(|name| Some(name.as_str()) != survivor)?;
     let action = Action::RetireClaim { name: name.clone() };
-    let why = format!("retiring the volume of {name}");
+    let why = format!("marking the volume of {name} as retired: it is kept, but no longer used");
     Some(Step::act(action, why))
 }
 
@@ -210,8 +216,8 @@ fn quorum_loss_advice(context: &Context<'_>) -> String {
                 with_down_reason(context, problem, only)
             )
         }
-        _ => "the cluster has no quorum: waiting for its members. If their data is permanently \
-              lost, recover from one of them: `kubectl metastore recover`"
+        _ => "the cluster has no quorum: waiting for its members. If too many of them are \
+            permanently lost, recover from a surviving member with `kubectl metastore recover`"
             .to_owned(),
     }
 }
@@ -228,11 +234,14 @@ fn begin_recovery(
         );
     }
     if task.status.phase == JobPhase::Pending && may_be_starting(context) {
-        let why = "the quorum may still return: waiting a minute before recovering it";
+        let why = "the quorum may still return: waiting a minute before starting the recovery";
         return Step::hold(Scope::Cluster, why);
     }
 
-    let why = format!("the task {} names a survivor", task.name);
+    let why = format!(
+        "the task {} requests a quorum recovery from a surviving member",
+        task.name
+    );
     if let Some(previous) = &context.persisted.survivor {
         let result = format!("superseded: {why} ({})", request.survivor);
         let action = finish_survivor_task(context.observed, previous, JobPhase::Failed, result);
@@ -284,7 +293,8 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
         .is_some_and(|response| response.is_learner)
     {
         return Some(format!(
-            "{name} is a learner, and may not have received the data: choose a voter, or restore a backup"
+            "{name} is a learner, and may not have received the data: choose a voter, or restore a \
+             backup"
         ));
     }
 

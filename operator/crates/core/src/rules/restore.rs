@@ -124,14 +124,15 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         // loss.
         _ if !is_serving && !is_quorum_loss_persistent(context) => {
             return hold(
-                "the current data cannot be backed up yet; set safetyBackup: false to skip this",
+                "the current data cannot be backed up yet; to skip this backup, create a task with \
+                 safetyBackup: false",
             );
         }
         _ if !is_serving => {}
         None => return act(TaskStep::SafetyBackup, "backing up the current data first"),
         Some(JobPhase::Failed | JobPhase::Rejected) => {
-            let result =
-                "the current data could not be backed up; set safetyBackup: false to skip this";
+            let result = "the current data could not be backed up; to skip this backup, create a \
+                task with safetyBackup: false";
             return finish_task(JobPhase::Failed, result.to_owned());
         }
         Some(_) => return hold("backing up the current data first"),
@@ -154,7 +155,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         min_revision: (newest + DEFAULT_BUMP_REVISION).max(record.map_or(0, |r| r.min_revision)),
         is_retiring_members: true,
     }));
-    let why = "the backup is verified: retiring the members";
+    let why = "the backup is verified: deleting the old members, but keeping their volumes";
     Some(Step::update_state(change, why))
 }
 

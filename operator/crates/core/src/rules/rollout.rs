@@ -78,7 +78,10 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
             action,
             "transferring leadership before restarting the leader",
         ),
-        None => Step::act(Action::roll(name), format!("{name} has an older template")),
+        None => Step::act(
+            Action::roll(name),
+            format!("{name} has an outdated Pod template or configuration"),
+        ),
     };
     Some(step.member_operation(reasons::ROLLING_UPDATE, name))
 }
@@ -181,11 +184,12 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
         last_failure: context.now,
         message: with_down_reason(
             context,
-            format!("{name} did not serve with the new template"),
+            format!("{name} did not become ready with the new Pod template or configuration"),
             member,
         ),
     });
-    let why = format!("{name} is not serving with the new template: rolling back");
+    let why =
+        format!("{name} is not serving with the new Pod template or configuration: rolling back");
     Some(Step::update_state(change, why).member_operation(reasons::ROLLING_UPDATE, name))
 }
 
@@ -204,6 +208,6 @@ fn can_restart_one_member(observed: &Observation) -> bool {
 pub(crate) fn restart_failed_member(context: &Context<'_>) -> Option<Step> {
     let member = context.find_member(HealthState::NeedsTemplate)?;
     let name = &member.name;
-    let why = format!("{name} is not serving and has an older template");
+    let why = format!("{name} is not serving and has an outdated Pod template or configuration");
     Some(Step::act(Action::roll(name), why).member_operation(reasons::ROLLING_UPDATE, name))
 }

@@ -94,7 +94,8 @@ fn restore_task(observed: &Observation) -> Option<&TaskObservation> {
 fn create_state(observed: &Observation) -> Step {
     if let Some(task) = restore_task(observed) {
         let why = format!(
-            "the ConfigMap {} was deleted during a restore. To start with an empty cluster, delete the task {}",
+            "the ConfigMap {} was deleted during a restore. To start with an empty cluster, delete \
+             the task {}",
             names::identity(&observed.cluster),
             task.name
         );
@@ -110,7 +111,8 @@ fn create_state(observed: &Observation) -> Step {
 fn unlabelled_claims_hint(observed: &Observation) -> Option<String> {
     let commands = observed.unlabelled_members.iter().map(|name| {
         format!(
-            "kubectl label pvc {claim} {managed_by}={manager} {cluster_label}={cluster} {member_label}={name}",
+            "kubectl label pvc {claim} {managed_by}={manager} {cluster_label}={cluster} \
+             {member_label}={name}",
             claim = names::claim(name),
             managed_by = names::MANAGED_BY_LABEL,
             manager = names::MANAGED_BY,
@@ -121,7 +123,10 @@ fn unlabelled_claims_hint(observed: &Observation) -> Option<String> {
     });
     let commands = commands.collect::<Vec<_>>().join(" && ");
     (!commands.is_empty()).then(|| {
-        format!("found volume claims without labels. If they belong to this cluster, run: {commands}. If not, delete them")
+        format!(
+            "found volume claims without labels. If they belong to this cluster, run: \
+            {commands}. If not, delete them"
+        )
     })
 }
 
@@ -152,7 +157,8 @@ fn recreate_state(context: &Context<'_>) -> Step {
             if !context.spec.hibernated
                 && let Some(member) = stopped
             {
-                let why = "the identity ConfigMap is missing: starting this member to read the cluster id";
+                let why = "the identity ConfigMap is missing: starting this member to read the \
+                    cluster id";
                 return Step::act(Action::scale(&member.name, 1), why);
             }
             // The running members cannot reach a quorum without the members on the unlabelled PVCs.
@@ -212,7 +218,8 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
     }
     if is_bootstrapping && has_lost_its_node(context, seed) {
         let change = StateUpdate::ReplaceSeed(observed.next_member_name.clone());
-        let why = "the first member has lost its node before it served: replacing it";
+        let why =
+            "the node of the first member was lost before it became ready: replacing the member";
         return Step::update_state(change, why).degraded(reasons::NODE_LOST);
     }
 
@@ -226,7 +233,7 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
     } else if without_restoring_prefix(&seed.template_hash) != observed.desired_template_hash {
         Step::act(
             Action::roll(name),
-            "the first member is not serving yet and has an older template",
+            "the first member is not serving yet and has an outdated Pod template or configuration",
         )
     } else {
         let why = with_down_reason(context, "the first member is not serving yet", seed);
@@ -267,7 +274,7 @@ pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
     let name = &member.name;
     Some(Step::act(
         Action::set_start_mode(name, StartMode::Run, Some(id)),
-        format!("{name} is a member: configuring it to start only with existing data"),
+        format!("{name} has joined the cluster: configuring it to start only with existing data"),
     ))
 }
 

@@ -120,7 +120,10 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
         }
         None if compaction_threshold(used_percent) < threshold => {
             let change = StateUpdate::UsageDropped(used_percent);
-            Some(Step::update_state(change, "the store has shrunk"))
+            Some(Step::update_state(
+                change,
+                "quota usage has dropped since the last compaction",
+            ))
         }
         _ => None,
     }

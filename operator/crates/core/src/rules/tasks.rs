@@ -184,7 +184,8 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
 
     if let Some(request) = &spec.revert_service {
         if is_authoritative {
-            let why = "the cutover is complete, and etcd's data is stale";
+            let why =
+                "cannot revert the Service: the cutover is complete, and etcd's data is stale";
             return Some(finish(task, JobPhase::Failed, why));
         }
         let revert = TaskStep::RevertService(request.service.clone());
@@ -200,7 +201,8 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
         return Some(finish(task, JobPhase::Succeeded, result));
     }
     if context.spec.auth.enabled && observed.is_auth_enabled == Some(false) {
-        let why = "auth.enabled is set, but the source cluster has no users: its clients would be locked out after the cutover";
+        let why = "auth.enabled is set, but the source cluster has no users: its clients would be \
+            locked out after the cutover";
         return Some(finish(task, JobPhase::Failed, why));
     }
     Some(step(task, TaskStep::CutOver, "cutting over"))
