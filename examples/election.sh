@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Leader election with two candidates, using metastorectl against a member on port 2379
-# (`make run`). Leadership ends with the leader's session. If the leader crashes, the session ends
-# when its lease expires, here after 60 s.
+# Runs a leader election between two candidates with metastorectl. Needs a member on port 2379
+# (`make run`). The winner stays the leader until its session ends. If the winner crashes, its
+# session ends when its lease expires, here after 60 s.
 set -euo pipefail
 
 export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Keys, a transaction and a lease with metastorectl, against a member on port 2379 (`make run`).
+# Uses metastorectl to write and read keys, run a transaction, and attach a key to a lease. Needs a
+# member on port 2379 (`make run`).
 set -euo pipefail
 
 export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}

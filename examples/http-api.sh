@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# The plain HTTP API with curl, against a member with --enable-http-api on port 2379 (`make run`).
+# Uses curl to read, write and watch keys through the plain HTTP API, which needs no base64. Needs a
+# member with --enable-http-api on port 2379 (`make run`).
 set -euo pipefail
 
 url=${METASTORE_URL:-http://127.0.0.1:2379}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# etcd's API as JSON with curl, against a member on port 2379 (`make run`). Keys and values are
-# base64.
+# Uses curl to call etcd's API through the JSON gateway of a member on port 2379 (`make run`). The
+# gateway requires keys and values to be encoded in base64.
 set -euo pipefail
 
 url=${METASTORE_URL:-http://127.0.0.1:2379}

@@ -1,7 +1,8 @@
 # A configuration file for one member: metastore --config-file examples/metastore.yml
 #
-# The keys are the same as in etcd's file; docs/reference/configuration.md lists them all. With a
-# file, flags and environment variables are ignored. Durations are integer nanoseconds.
+# The keys are the same as in etcd's configuration file, and docs/reference/configuration.md lists
+# them all. If you use a file, the member ignores flags and environment variables. Durations are
+# integers in nanoseconds, unless a comment says otherwise.
 
 name: one
 data-dir: one.metastore
@@ -17,7 +18,7 @@ initial-cluster: one=http://127.0.0.1:2380
 initial-cluster-state: new
 initial-cluster-token: example
 
-# Milliseconds.
+# These two are in milliseconds.
 heartbeat-interval: 100
 election-timeout: 1000
 
@@ -27,7 +28,8 @@ watch-progress-notify-interval: 600000000000
 log-level: info
 log-outputs: [stderr]
 
-# MetaStore only: rocksdb or memory.
+# etcd does not have the following options.
+# The storage engine: rocksdb or memory.
 engine: rocksdb
-# MetaStore only: keys under /kv, for curl.
+# Serves the plain HTTP API under /kv, which is convenient with curl.
 enable-http-api: true

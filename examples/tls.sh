@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Generates a CA and certificates with openssl, starts a member that requires TLS from clients and
 # peers, writes and reads with metastorectl, rotates the server certificate without a restart, and
-# stops.
+# stops the member. These environment variables change its defaults:
 #
 #   METASTORE    the server (default: metastore in PATH)
 #   METASTORECTL the client (default: metastorectl in PATH)
@@ -22,7 +22,7 @@ echo "== a CA"
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 \
   -subj "/CN=example CA" -keyout ca-key.pem -out ca.pem 2>/dev/null
 
-# issue NAME: a certificate for 127.0.0.1 and localhost, for servers and clients.
+# issue NAME: writes a certificate for 127.0.0.1 and localhost, valid for both servers and clients.
 issue() {
   openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
     -subj "/CN=$1" -keyout "$1-key.new" -out "$1.csr" 2>/dev/null

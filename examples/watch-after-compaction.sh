@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# A watch that survives a compaction, with metastorectl, against a member on port 2379 (`make run`).
-# If the watch's last revision has been compacted, the client lists the current keys and watches
-# from there, which brings it up to date.
+# Shows how a client recovers when the revision from which it wants to resume a watch has been
+# compacted: it lists the current keys, and starts a new watch just after the revision of that list.
+# Needs a member on port 2379 (`make run`).
 set -euo pipefail
 
 export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}
@@ -11,8 +11,8 @@ trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$dir"' EXIT
 
 revision() { metastorectl get --prefix "$prefix" -w fields | sed -n 's/^"Revision" : //p'; }
 
-# watch_from REVISION FILE: prints events starting at a revision. If that is compacted, lists the
-# keys first.
+# watch_from REVISION FILE: writes the events from REVISION onwards to FILE. If that revision has
+# been compacted, it lists the current keys instead, and watches from there.
 watch_from() {
     metastorectl watch --prefix "$prefix" --rev="$1" >"$2" 2>"$2.errors" && return
     grep -q "required revision has been compacted" "$2.errors" || return 1

@@ -1,5 +1,5 @@
-# An application of the cluster in secure-cluster.yaml, with a certificate of its own. It prints the
-# changes under shop/. See docs/guides/applications.md.
+# An application that connects to the cluster in secure-cluster.yaml with its own client
+# certificate, and prints every change under shop/. See docs/guides/applications.md.
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreUser
 metadata:

@@ -1,5 +1,5 @@
-# A patch for the ConfigMap argocd-cm: health checks for all kinds of metastore.io. See
-# docs/guides/gitops.md.
+# A patch for the ConfigMap argocd-cm, which adds a health check for all resources in the API group
+# metastore.io. See docs/guides/gitops.md.
 data:
   resource.customizations: |
     "metastore.io/*":

@@ -1,4 +1,5 @@
-# A cluster with nightly backups to a volume, keeping a week of backups plus twelve monthly ones.
+# A cluster that is backed up to a volume every night. The schedule keeps a week of daily backups,
+# and twelve monthly ones.
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata:

@@ -55,7 +55,7 @@ spec:
             limits: {cpu: 500m, memory: 256Mi}
           securityContext:
             allowPrivilegeEscalation: false
-            # Newer images do not start without this capability.
+            # Newer CoreDNS images do not start without this capability.
             capabilities: {drop: [ALL], add: [NET_BIND_SERVICE]}
       volumes:
         - name: etcd

@@ -2,9 +2,9 @@
 # metastore.io/delegate-users=true. Without this policy, whoever can edit a MetaStoreUser can become
 # root. See docs/guides/applications.md.
 #
-# Members of the group metastore:team:shop may manage the users `shop` and `shop.*`, and give them
-# keys under shop/. The group metastore:admins is exempt. The policy grants nothing: that takes
-# RBAC.
+# For example, members of the group metastore:team:shop may manage the users `shop` and `shop.*`,
+# and give them permissions on keys under shop/. The group metastore:admins is exempt. The policy
+# only restricts access, so you still have to grant the teams access with RBAC.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -21,7 +21,7 @@ spec:
     - name: not-an-administrator
       expression: >-
         !request.userInfo.groups.exists(group, group in ['metastore:admins', 'system:masters'])
-    # These controllers delete objects, and remove their finalizers.
+    # Exempt Kubernetes' own controllers, which have to delete objects and remove their finalizers.
     - name: not-kubernetes
       expression: >-
         !(request.userInfo.username in [
@@ -31,7 +31,7 @@ spec:
   variables:
     - name: target
       expression: "object != null ? object : oldObject"
-    # The user's name in the cluster. The API server lets nobody change it.
+    # The name of the user in the MetaStore cluster. It is immutable, so an update cannot change it.
     - name: user
       expression: >-
         string(variables.target.spec.?name.orValue('') != ''
@@ -41,7 +41,8 @@ spec:
     - name: prefix
       expression: "variables.team + '/'"
   validations:
-    # The object's name is also that of its Secret, so it must not pass for another team's.
+    # The Secret is named after the object. Restrict the object's name, so that a team cannot claim
+    # the Secret of another team.
     - expression: >-
         object == null || object.metadata.name in
           [variables.user, string(object.spec.clusterRef.name) + '-' + variables.user]

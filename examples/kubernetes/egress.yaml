@@ -1,11 +1,12 @@
-# The egress that a namespace needs if it denies all by default. The operator's own NetworkPolicy
-# allows the ingress. See docs/guides/applications.md.
+# Apply these NetworkPolicies if the namespace denies all egress by default. They let every Pod
+# reach DNS and the members' client port, and let the members reach each other. The operator creates
+# the policy for the members' ingress itself. See docs/guides/applications.md.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: metastore-clients
 spec:
-  # Applications, members, backup Jobs and the archiver.
+  # Selects all Pods: applications, members, backup Jobs and the history archiver.
   podSelector: {}
   policyTypes: [Egress]
   egress:

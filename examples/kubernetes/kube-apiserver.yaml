@@ -1,5 +1,6 @@
-# A hosted control plane on the cluster in secure-cluster.yaml. For another one, replace tenant-a.
-# First create its key for service accounts, and a token for its administrator:
+# A kube-apiserver for a hosted control plane, which stores its data in the cluster in
+# secure-cluster.yaml. To add a second control plane, replace tenant-a with another name throughout.
+# First create the key that signs service account tokens, and a token for the administrator:
 #
 #   kubectl create secret generic tenant-a --from-literal=sa.key="$(openssl genrsa)" \
 #     --from-literal=tokens.csv="$(openssl rand -hex 16),admin,admin,system:masters"
@@ -37,9 +38,9 @@ spec:
             - --etcd-certfile=/etcd/tls.crt
             - --etcd-keyfile=/etcd/tls.key
             - --etcd-prefix=/tenant-a
-            # Only root may compact. The cluster does it, as its `config.compaction` says.
+            # Only root may compact, so leave that to the cluster (see its `config.compaction`).
             - --etcd-compaction-interval=0
-            # It signs its own serving certificate, unless you give it --tls-cert-file.
+            # Without --tls-cert-file, kube-apiserver writes a self-signed certificate here.
             - --cert-dir=/certificates
             - --authorization-mode=RBAC
             - --token-auth-file=/keys/tokens.csv

@@ -8,7 +8,7 @@ spec:
   replicas: 3
   bootstrap:
     mirror:
-      # Use the etcd Pods, never the client Service.
+      # List the etcd Pods, and never etcd's client Service, which will later point to MetaStore.
       endpoints:
         - http://etcd-0.etcd-headless:2379
         - http://etcd-1.etcd-headless:2379

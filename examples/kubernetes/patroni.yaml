@@ -27,7 +27,7 @@ data:
       cacert: /etcd/ca.crt
       cert: /etcd/tls.crt
       key: /etcd/tls.key
-      # Stay with the Service, instead of connecting to the members that it lists.
+      # Always connect through the Service, instead of discovering the individual members.
       use_proxies: true
     restapi:
       listen: 0.0.0.0:8008

@@ -1,5 +1,5 @@
-# Client and peer TLS with an operator-managed CA (Secret secure-ca), and authentication. The root
-# password is in the Secret secure-root.
+# A cluster with mutual TLS for clients and peers, and with authentication. The operator creates a
+# CA in the Secret secure-ca, and the root password in the Secret secure-root.
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata:

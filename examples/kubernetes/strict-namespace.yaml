@@ -1,5 +1,5 @@
-# A cluster in a namespace with a ResourceQuota. Backups go to an AWS bucket, authenticated by
-# service account.
+# A cluster in a namespace with a ResourceQuota. Backups go to an S3 bucket, and authenticate with
+# the IAM role of the Pods' service account instead of an access key.
 apiVersion: v1
 kind: ResourceQuota
 metadata:
@@ -18,7 +18,8 @@ spec:
   storage:
     size: 10Gi
   pods:
-    # Per member. Also applies to backup, verification and restore Pods, unless `jobs` overrides it.
+    # The resources of each member. They also apply to the Pods that take, verify and restore
+    # backups, unless `jobs` overrides them.
     resources:
       requests:
         cpu: 500m
