@@ -47,8 +47,8 @@ pub struct Settings {
         default_value = "0.0.0.0:8080"
     )]
     pub listen: SocketAddr,
-    /// Namespace of the leader election Lease. If empty, leader election is disabled; run only one
-    /// replica.
+    /// Namespace of the leader election Lease. If empty, leader election is disabled, and you must
+    /// run only one replica.
     #[arg(long, env = "METASTORE_OPERATOR_LEASE_NAMESPACE", default_value = "")]
     pub lease_namespace: String,
     /// Name of this replica in the Lease. Default: the host name.

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::pods::JobPodSettings;
 use crate::shared::LocalReference;
 
-/// A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact (the
-/// snapshot file) in the backup store. The operator deletes both artifact and object when the
-/// schedule's retention rules no longer cover the backup, or when you set the annotation
-/// `metastore.io/expired: "true"`.
+/// A backup of a cluster. Its data is in a snapshot file, called the artifact, in a backup store.
+/// Deleting this object, its namespace or the CRD does not delete the artifact. The operator
+/// deletes both the artifact and this object when the schedule's retention rules no longer cover
+/// the backup, or when you set the annotation `metastore.io/expired: "true"`.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[kube(
     group = "metastore.io",
@@ -24,7 +24,7 @@ use crate::shared::LocalReference;
     status = "BackupStatus",
     derive = "PartialEq",
     crates(kube_core = "::kube_core"),
-    doc = "One backup of a MetaStoreCluster. It may outlive the cluster, and its artifact outlives this object.",
+    doc = "One backup of a MetaStoreCluster. It may outlive the cluster. Deleting this object does not delete its artifact, the snapshot file in the backup store.",
     printcolumn(
         name = "Cluster",
         type_ = "string",
@@ -75,10 +75,10 @@ pub struct BackupStatus {
     /// Path of the artifact relative to the backup store's prefix.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub artifact: Option<String>,
-    /// Size of the artifact.
+    /// Size of the artifact in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<i64>,
-    /// Checksum of the artifact.
+    /// SHA-256 checksum of the artifact.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
     /// Revision of the data.
@@ -90,11 +90,12 @@ pub struct BackupStatus {
     /// Cluster ID in hexadecimal.
     #[serde(rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// MetaStore version of the member. Absent if its image is pinned by digest.
+    /// MetaStore version of the member that the backup was taken from. Absent if its image is
+    /// pinned by digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_version: Option<String>,
-    /// The object was recreated, as by Velero, and its artifact has not been found in the store
-    /// since.
+    /// True if this object was recreated, for example by Velero, and the operator has not yet
+    /// confirmed that its artifact is in the backup store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unconfirmed: bool,
     /// Pod settings copied from the cluster, so that the artifact can still be deleted after the
@@ -107,11 +108,12 @@ pub struct BackupStatus {
     /// When the upload completed or failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished_at: Option<Time>,
-    /// Duration of the test restore.
+    /// Duration of the test restore in seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_seconds: Option<i64>,
-    /// When the operator last looked for the artifact of a verified backup. It does so after two
-    /// hours, and then at growing intervals of up to a day. Absent before the first time.
+    /// When the operator last checked that the artifact of a verified backup still exists. The
+    /// first check runs two hours after the backup, and the interval then grows to one day. Absent
+    /// until the first check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checked_at: Option<Time>,
     /// When deleting the artifact of an expired backup will be retried. Only set after a failed

@@ -92,9 +92,9 @@ pub struct ClusterSpec {
     /// Mutable; members are added and removed one at a time.
     #[serde(default = "default_replicas")]
     pub replicas: i32,
-    /// MetaStore version, used as the image tag. Defaults to the version of the operator that
-    /// created the cluster, even after an operator upgrade. Mutable: it can change to another
-    /// patch release or to the next minor version.
+    /// MetaStore version, used as the image tag. If unset, the cluster gets the version of the
+    /// operator that created it, and keeps that version when the operator is upgraded. Mutable: it
+    /// can change to another patch release or to the next minor version.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(
         regex(pattern = r"^v?[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.+-]+)?$"),
@@ -165,8 +165,8 @@ pub struct ClusterSpec {
     /// What happens to the volumes when this object is deleted.
     #[serde(default)]
     pub deletion: DeletionSpec,
-    /// Time without progress before the Stalled condition becomes True. The operation is not
-    /// aborted.
+    /// How long an operation, such as adding or restarting one member, may take before the Stalled
+    /// condition becomes True. The operation is not aborted.
     #[serde(default = "default_progress_deadline")]
     pub progress_deadline: DurationText,
 }
@@ -287,8 +287,8 @@ pub struct BootstrapSpec {
     /// Restores a backup into a new cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreBootstrap>,
-    /// Live migration: mirrors a running etcd, which receives all writes until a `cutover`
-    /// MetaStoreTask.
+    /// Starts a live migration: the cluster mirrors a running etcd. All writes go to etcd until you
+    /// create a MetaStoreTask with `cutover`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mirror: Option<MirrorBootstrap>,
 }
@@ -320,8 +320,8 @@ impl Default for BootstrapSpec {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MirrorBootstrap {
-    /// Client URLs of the etcd members, such as `https://etcd-0.etcd-headless:2379`. Do not use etcd's client Service,
-    /// which is later redirected to this cluster.
+    /// Client URLs of the etcd members, such as `https://etcd-0.etcd-headless:2379`. Do not use
+    /// etcd's client Service, because the migration later redirects it to this cluster.
     #[schemars(
         length(min = 1, max = 16),
         inner(regex(pattern = r"^(https?://)?[^\s/,]+/?$"), length(max = 512))
@@ -332,8 +332,8 @@ pub struct MirrorBootstrap {
     /// the cutover.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_secret_ref: Option<LocalReference>,
-    /// Allows `tlsSecretRef` although this cluster accepts clients or peers without a certificate.
-    /// Anyone who can reach this cluster can then read and write etcd. Mutable.
+    /// Allows `tlsSecretRef` to be set even though this cluster accepts clients or peers without a
+    /// certificate. Anyone who can reach this cluster can then read and write etcd. Mutable.
     #[serde(default)]
     pub allow_anonymous_clients: bool,
 }
@@ -351,7 +351,8 @@ pub struct RestoreBootstrap {
     /// A completed MetaStoreBackup in the same namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<LocalReference>,
-    /// An artifact or a history archive in a backup store. No MetaStoreBackup is needed.
+    /// An artifact (a backup's snapshot file) or a history archive in a backup store. No
+    /// MetaStoreBackup is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<RestoreSourceSpec>,
     /// The latest backup in a backup store, or an empty cluster if there is none. If PVCs remain
@@ -493,7 +494,8 @@ pub struct StorageSpec {
 }
 
 /// Expands the volumes and the quota when 80% of the quota is still in use after a compaction, or
-/// when 90% is in use. Does not change `size`. The storage class must allow expansion.
+/// when 90% is in use. The operator does not update `storage.size`. The storage class must allow
+/// expansion.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AutoGrow {
@@ -548,8 +550,9 @@ impl Default for RetainSpec {
 #[serde(default = "ServerConfig::default", rename_all = "camelCase")]
 pub struct ServerConfig {
     /// Store size above which writes are rejected. Defaults to 20% of the smallest volume, because
-    /// the files on disk can reach five times the quota. A higher quota waits until the
-    /// volumes are large enough. A lower one is rejected if the data does not fit.
+    /// the files on disk can reach five times the quota. If you raise the quota, it takes effect
+    /// once the volumes are large enough. If you lower it, the change is rejected unless the data
+    /// fits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuantityText>,
     /// Automatic compaction by the server.
@@ -560,7 +563,8 @@ pub struct ServerConfig {
     pub election_timeout: DurationText,
     /// Log level.
     pub log_level: LogLevel,
-    /// Which calls get a line in the members' logs. Changing it restarts the members one by one.
+    /// Which requests the members record in their logs, for auditing. Changing it restarts the
+    /// members one by one.
     pub audit_level: AuditLevel,
     /// Whether the client port also serves the plain HTTP API, under `/kv` and `/leases`. A reverse
     /// proxy's rules for etcd may not cover these paths. Changing it restarts the members one by
@@ -643,7 +647,7 @@ pub enum LogLevel {
     Error,
 }
 
-/// Audit level. Each level also logs what those before it do.
+/// Audit level. Each level includes the previous levels.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AuditLevel {
@@ -849,9 +853,9 @@ fn default_issuer_kind() -> String {
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct OperatorCa {
-    /// Increment to rotate the CA. The operator also rotates it a year before it expires. Members
-    /// first trust both CAs, then get certificates from the new one, and finally stop trusting
-    /// the old one.
+    /// Increment this number to rotate the CA. The operator also rotates it a year before it
+    /// expires. Members first trust both CAs, then get certificates from the new one, and finally
+    /// stop trusting the old one.
     #[schemars(range(min = 0))]
     pub rotation: i64,
     /// Delay between rotation steps. It must exceed both the time a kubelet takes to update a
@@ -876,12 +880,13 @@ pub struct TlsSecrets {
     #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub server: String,
     /// Secret with the peer certificate, valid for `*.<cluster>-peer.<namespace>.svc` as both
-    /// server and client. Its CA must not issue this name to clients: such a certificate
-    /// grants full access to the cluster.
+    /// server and client. Its CA must not issue certificates with this name to clients, because
+    /// such a certificate grants full access to the cluster.
     #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub peer: String,
-    /// Secret with the client certificate for the operator and its Jobs. If it names neither a user
-    /// nor a member, it is also copied, with its key, to the Secrets of users with a password.
+    /// Secret with the client certificate for the operator and its Jobs. If the certificate has
+    /// neither a common name nor a member's host name, the operator also copies it and its key into
+    /// the Secret of each MetaStoreUser that uses a password.
     #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub client: String,
 }
@@ -923,19 +928,20 @@ pub struct RecoverySpec {
 pub struct MemberReplacement {
     /// Whether the operator replaces failed members.
     pub enabled: bool,
-    /// How long a member may be down before it is replaced. The time restarts with a new Pod, with
-    /// a new template, and after an outage of the cluster. A new member is replaced after this time
-    /// if its node is lost. A value below 2 minutes also shortens the time until a bad template is
-    /// rolled back. Unless this is below the default, a member that has just started gets at least
-    /// 5 minutes for each GiB of the database.
+    /// How long a member may be down before it is replaced. The timer restarts when the member gets
+    /// a new Pod, Pod template or configuration, and when the cluster recovers from an outage. A
+    /// member that is still joining is replaced after this time if its node is lost. A member that
+    /// has just started gets at least 5 minutes for each GiB of the database, unless you set this
+    /// field below its default. A change that keeps a member from starting is normally rolled back
+    /// after 2 minutes, and a lower value here also shortens that time.
     pub unhealthy_after: DurationText,
     /// How long a member may stay slow before it is replaced. A member is slow if, at every check,
     /// it lags by more than 50000 log entries or takes over a second to report its status,
     /// while the other voters do not. The new member is added first. `0s` disables this.
     pub slow_after: DurationText,
     /// How long a learner may take to catch up, or a member to repair its storage, before it is
-    /// replaced. Unless this is below the default, a running member gets at least 20 minutes for
-    /// each GiB of the database.
+    /// replaced. A running member gets at least 20 minutes for each GiB of the database, unless you
+    /// set this field below its default.
     pub learner_stuck_after: DurationText,
     /// Maximum number of replacements per hour. Replacing a member whose volume is on a cordoned
     /// or deleted node does not count towards the limit, but a limit of 0 prevents those
@@ -990,8 +996,9 @@ pub enum CorruptPolicy {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct MaintenanceSpec {
-    /// When the operator may restart and defragment members on its own initiative. Defaults to any
-    /// time.
+    /// When the operator may perform rolling restarts, defragment members, and replace members to
+    /// rebalance them or to change their storage class. Defaults to any time. Urgent restarts, such
+    /// as those that raise the quota of a full store, do not wait for the window.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<MaintenanceWindow>,
     /// When the operator defragments members.
@@ -1120,11 +1127,12 @@ pub struct NetworkPolicySpec {
     /// `clientNamespaces`. Members, backups and the operator always have access.
     #[schemars(schema_with = "formats::selector")]
     pub client_pod_labels: BTreeMap<String, String>,
-    /// Restricts the client port to the Pods in this namespace and in these.
+    /// Restricts the client port to the Pods in the listed namespaces and in the cluster's own
+    /// namespace.
     #[schemars(length(max = 64), inner(regex(pattern = formats::NAMESPACE), length(max = 63)))]
     pub client_namespaces: Vec<String>,
-    /// Restricts the metrics port to these namespaces, such as that of Prometheus, and to the
-    /// operator.
+    /// Restricts the metrics port to the operator and to the Pods in these namespaces, such as the
+    /// namespace of Prometheus.
     #[schemars(length(max = 16), inner(regex(pattern = formats::NAMESPACE), length(max = 63)))]
     pub metrics_namespaces: Vec<String>,
 }

@@ -76,8 +76,9 @@ pub struct ClusterStatus {
     /// URL of the client Service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// The types of the conditions that report an outage which has lasted too long to be routine.
-    /// The operator emits a Warning Event when it adds one.
+    /// The conditions, by type, that report an outage which has lasted longer than a normal
+    /// election or restart. The operator emits a Warning Event when it adds a condition to this
+    /// list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lasting_outages: Vec<String>,
     /// The conditions. All of them are always present.
@@ -127,7 +128,7 @@ pub struct MemberStatus {
     /// Health state.
     #[serde(default)]
     pub state: MemberState,
-    /// The cause of this state, if it affects what the operator does.
+    /// The cause of the member's state. Only set for causes that the operator handles specially.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<MemberReason>,
     /// When the member entered this state.
@@ -190,7 +191,7 @@ pub enum MemberState {
     Repairing,
     /// Intentionally stopped.
     Stopped,
-    /// Stopped until it is replaced.
+    /// Stopped until it is replaced, because its data differs from that of the other members.
     Fenced,
 }
 
@@ -239,7 +240,8 @@ pub struct MirrorStatus {
     /// Final revision of the source. Only set after the cutover.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_revision: Option<i64>,
-    /// Why the mirror is falling behind.
+    /// Why the mirror is falling behind, and which members have a problem with the source's
+    /// endpoints. Absent if there is no problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
@@ -279,9 +281,9 @@ pub struct CapacityStatus {
 pub struct BackupSummary {
     /// Name of the backup.
     pub last_verified: String,
-    /// Its revision.
+    /// Revision of the backup.
     pub revision: i64,
-    /// When it was taken.
+    /// When the backup finished.
     pub recovery_point: Time,
 }
 

@@ -23,7 +23,7 @@ pub const COMPLETE: &str = "Complete";
 /// Backups: a test restore produced the same hash as the live data. In-place restores: the test
 /// restore succeeded.
 pub const VERIFIED: &str = "Verified";
-/// Verified backups only: the last check has found the artifact in the backup store. Unknown if the
+/// Verified backups only: the last check found the artifact in the backup store. Unknown if the
 /// store could not be read.
 pub const STORED: &str = "Stored";
 /// Expired backups only: False while the artifact cannot be deleted. Never True: once the artifact
@@ -129,7 +129,7 @@ pub mod reasons {
     pub const OBSERVATION_FAILED: &str = "ObservationFailed";
     /// A member is not responding.
     pub const MEMBER_DOWN: &str = "MemberDown";
-    /// Events only: a member has failed for good, and is removed.
+    /// Events only: a member has failed permanently, and is being removed.
     pub const MEMBER_FAILED: &str = "MemberFailed";
     /// Events only: the Secret of a CA is gone, so the operator creates another CA.
     pub const CA_REGENERATED: &str = "CARegenerated";
@@ -198,13 +198,14 @@ pub mod reasons {
     pub const RENEWAL_FAILED: &str = "RenewalFailed";
     /// A certificate has not been issued yet.
     pub const ISSUING: &str = "Issuing";
-    /// The cluster's TLS settings allow no certificate for a user.
+    /// The operator cannot issue a certificate for a user with the cluster's TLS settings.
     pub const CERTIFICATE_UNAVAILABLE: &str = "CertificateUnavailable";
     /// A user already exists, and the operator does not know its password.
     pub const PASSWORD_REQUIRED: &str = "PasswordRequired";
-    /// Events only: an adopted user gets another password, which was chosen in its Secret.
+    /// Events only: the password of an existing user was replaced with the one in its Secret.
     pub const PASSWORD_REPLACED: &str = "PasswordReplaced";
-    /// Events only: users that another cluster's operator has created have no MetaStoreUser here.
+    /// Events only: the cluster has users that were created for another cluster and came with its
+    /// data, and no MetaStoreUser manages them.
     pub const UNMANAGED_USERS: &str = "UnmanagedUsers";
     /// Paused by `spec.paused`.
     pub const SPEC: &str = "Spec";

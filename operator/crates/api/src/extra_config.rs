@@ -128,7 +128,7 @@ pub const DURATIONS: TypedKeys = TypedKeys {
     message: "a duration must be in nanoseconds, as in the config file of etcd, such as 5000000000",
 };
 
-/// Keys with a switch.
+/// Keys with a boolean.
 pub const BOOLEANS: TypedKeys = TypedKeys {
     keys: &[
         "enable-distributed-tracing",

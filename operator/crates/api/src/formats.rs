@@ -102,7 +102,7 @@ pub(crate) fn cron(_: &mut SchemaGenerator) -> Schema {
 
     let pattern = fields.map(field).join(" +");
     let pattern = format!("^(@(yearly|annually|monthly|weekly|daily|hourly)|{pattern})$");
-    // With `pattern`, the error would be the whole regular expression.
+    // Use a CEL rule, because the error for a `pattern` would quote the whole regular expression.
     json_schema!({
         "type": "string",
         "maxLength": 100,

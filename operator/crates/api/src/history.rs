@@ -26,12 +26,12 @@ pub struct HistorySpec {
     /// How long changes are retained. At least `1h`.
     #[serde(default = "default_retention")]
     pub retention: DurationText,
-    /// Allows a `retention` shorter than the one recorded in the archive. Older files are deleted
-    /// immediately.
+    /// Allows a `retention` shorter than the one recorded in the archive. Files older than the new
+    /// retention are then deleted immediately.
     #[serde(default)]
     pub shorten_retention: bool,
-    /// Upload interval, from `1s` to `1m`. If the volumes of all members are lost, so are the
-    /// changes since the last upload.
+    /// Upload interval, from `1s` to `1m`. If the volumes of all members are lost, the changes
+    /// since the last upload are lost too.
     #[serde(default = "default_interval")]
     pub interval: DurationText,
     /// Number of archiver Pods: 1, or 2 for a standby on another node.
@@ -39,8 +39,8 @@ pub struct HistorySpec {
     #[schemars(range(min = 1, max = 2))]
     pub replicas: i32,
     /// Size of the archiver's cache of current values. Load on the members is lower while all keys
-    /// fit in the cache. Defaults to 128Mi or an eighth of the Pod's memory limit, whichever
-    /// is less. `0` disables the cache.
+    /// fit in the cache. Defaults to 128Mi or 1/8 of the Pod's memory limit, whichever is less. `0`
+    /// disables the cache.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_size: Option<QuantityText>,
 }
@@ -82,8 +82,8 @@ pub struct HistoryStatus {
     /// Why the last test restore failed, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verification_error: Option<String>,
-    /// The time since which no archiver Pod has reported a restorable point in time. Unset while a
-    /// Pod reports one.
+    /// When the archiver Pods stopped reporting a restorable point in time. Unset while at least
+    /// one Pod reports such a point.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unknown_since: Option<Time>,
 }
@@ -95,8 +95,8 @@ pub struct HistoryStatus {
 #[x_kube(validation = Rule::new("self.dryRun || has(self.expiresAt)").message("expiresAt must be set, unless dryRun is true").field_path(".expiresAt"))]
 #[serde(rename_all = "camelCase")]
 pub struct UndoTask {
-    /// What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS` of an
-    /// earlier undo. The undo refuses Kubernetes objects.
+    /// What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS` of an earlier
+    /// undo. Keys that hold Kubernetes objects cannot be undone.
     #[schemars(
         regex(pattern = r"^(incident/.|key=.|prefix=|revert=[0-9])"),
         length(max = 4096)
@@ -117,8 +117,8 @@ pub struct UndoTask {
     /// Also writes and deletes keys attached to leases, such as locks.
     #[serde(default)]
     pub with_leases: bool,
-    /// Also changes and deletes keys to match the restore point exactly. By default, only missing
-    /// keys are written, and those that the incident edited.
+    /// Also changes and deletes keys to match the restore point exactly. By default, the undo
+    /// writes only the keys that are missing and the keys that the incident edited.
     #[serde(default)]
     pub exact: bool,
     /// Only reports the plan in `status.undo`, without writing any keys.

@@ -37,11 +37,11 @@ pub const CLUSTER_ID_ANNOTATION: &str = "metastore.io/cluster-id";
 pub const DEFAULT_CLASS_ANNOTATION: &str = "metastore.io/default-storage-class";
 /// Annotation on a PVC: the labels and annotations that it got from `spec.storage`, as JSON.
 pub const CUSTOM_METADATA_ANNOTATION: &str = "metastore.io/custom-metadata";
-/// Annotation on a scheduled backup: when its schedule will have missed two backups, if none
-/// follows. Backups are overdue from then on, even if the schedule has been deleted.
+/// Annotation on a scheduled backup: the time of the second scheduled run after this backup. If the
+/// schedule is deleted and no newer backup exists by then, backups count as overdue.
 pub const ABANDONED_AT_ANNOTATION: &str = "metastore.io/abandoned-at";
-/// Annotation on a Secret that was created with a user's password: the MetaStoreUser whose other
-/// keys the operator keeps in it.
+/// Annotation on a Secret that an administrator created to choose a user's password: the name of
+/// the MetaStoreUser. It lets the operator keep updating the keys that it has added to the Secret.
 pub const USER_ANNOTATION: &str = "metastore.io/user";
 /// Annotation on a user's Secret: the Secret of cert-manager from which its certificate is copied.
 pub const COPIED_FROM_ANNOTATION: &str = "metastore.io/copied-from";
@@ -59,7 +59,8 @@ pub const ORIGINAL_UID_ANNOTATION: &str = "metastore.io/original-uid";
 pub const OUTCOME_ANNOTATION: &str = "metastore.io/outcome";
 /// Annotation on a member's StatefulSet: hash of the template it was rendered from.
 pub const TEMPLATE_HASH_ANNOTATION: &str = "metastore.io/template-hash";
-/// Annotation on the StatefulSet of a member that restores: hash of the backup store's spec.
+/// Annotation on the StatefulSet of a member that restores a backup: hash of the backup store's
+/// spec.
 pub const STORE_HASH_ANNOTATION: &str = "metastore.io/store-hash";
 /// Prefix of the template hash of a Pod that restores a backup before it starts.
 pub const RESTORING_HASH_PREFIX: &str = "restoring-";

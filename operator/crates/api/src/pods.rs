@@ -39,20 +39,21 @@ pub struct PodsSpec {
     pub priority_class_name: String,
     /// Whether to spread members across nodes and zones.
     pub spread: Spread,
-    /// Node labels that define failure domains. With `Required`, nodes missing any of them are not
-    /// used.
+    /// Node labels that define failure domains. If `spread` is `Required`, nodes that lack any of
+    /// these labels are not used.
     #[schemars(length(max = 4), inner(regex(pattern = formats::LABEL_KEY), length(max = 317)))]
     pub topology_keys: Vec<String>,
-    /// How long one node or zone may hold a quorum before the operator replaces a member there, if
-    /// another node is available. The new member is added first. `0s` disables rebalancing.
+    /// How long a quorum of the members may run on one node or in one zone. After this time, the
+    /// operator replaces one of those members, if another node is available. The new member is
+    /// added first. `0s` disables rebalancing.
     pub rebalance_after: DurationText,
     /// A partial PodTemplateSpec that is merged into the members' template, for settings that have
     /// no field here. The server's container is named `metastore`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overlay: Option<PodTemplateSpec>,
-    /// Where backup Pods and archiver Pods differ from members. The first member of a restored
-    /// cluster also uses `resources` and `scratch` during the restore. A change restarts no
-    /// member.
+    /// Settings for backup Pods and archiver Pods that differ from those of the members. The first
+    /// member of a restored cluster also uses `resources` and `scratch` during the restore.
+    /// Changing these settings does not restart any member.
     pub jobs: JobsSpec,
 }
 
@@ -123,7 +124,7 @@ pub enum Spread {
     Required,
 }
 
-/// Where backup Pods and archiver Pods differ from members.
+/// Settings for backup Pods and archiver Pods that differ from those of the members.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JobsSpec {

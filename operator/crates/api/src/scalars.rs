@@ -18,7 +18,7 @@ impl DurationText {
     /// Returns the duration, or `None` if it is invalid. The API server rejects invalid durations,
     /// so they can only come from an object that predates that validation.
     pub fn parse(&self) -> Option<Duration> {
-        // kube takes an empty text, or just a sign, for zero.
+        // kube parses an empty string, or a lone sign, as zero.
         if !self
             .0
             .contains(|character: char| character.is_ascii_digit())
@@ -93,7 +93,7 @@ impl QuantityText {
 
 /// Parses a Kubernetes quantity, rounding up to whole units. `None` if it is invalid or negative.
 pub fn quantity_units(text: &str) -> Option<u64> {
-    // The library takes the E of `1Ei` and `1E` for the start of an exponent.
+    // The library mistakes the E of `1Ei` and `1E` for the start of an exponent.
     let (text, factor) = match (text.strip_suffix("Ei"), text.strip_suffix('E')) {
         (Some(number), _) => (number, 1024f64.powi(6)),
         (_, Some(number)) => (number, 1e18),

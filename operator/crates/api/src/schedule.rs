@@ -90,7 +90,8 @@ pub enum ConcurrencyPolicy {
 /// or months. Backups not covered by any rule are deleted with their artifacts. The latest
 /// completed backup is always kept. To keep another one indefinitely, remove its
 /// `metastore.io/schedule` label. The rules apply only to backups that the running cluster has
-/// taken itself: not to those from before a restore, or whose MetaStoreBackup was recreated.
+/// taken itself. They do not apply to backups from before a restore, or to backups whose
+/// MetaStoreBackup was recreated.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RetentionSpec {
@@ -134,7 +135,7 @@ pub struct ScheduleStatus {
     /// When the last backup was due.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_schedule_time: Option<Time>,
-    /// When the next one is due.
+    /// When the next backup is due.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_schedule_time: Option<Time>,
     /// Last handled value of the annotation `metastore.io/run-now`.

@@ -52,7 +52,7 @@ pub struct BackupStore {
     /// A PersistentVolumeClaim.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pvc: Option<PvcStore>,
-    /// How artifacts are compressed.
+    /// How artifacts (the snapshot files of backups) are compressed.
     pub compression: Compression,
     /// Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted
     /// with it and cannot be restored without it, so keep a copy elsewhere. If unset,
@@ -90,7 +90,7 @@ impl BackupStore {
     }
 }
 
-/// How artifacts are compressed.
+/// How artifacts (the snapshot files of backups) are compressed.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Compression {
     /// Zstandard. `zstd --decompress` yields a file that etcd's tools can read.

@@ -59,9 +59,10 @@ pub struct TaskSpec {
     /// Replaces a member with a new one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replace_member: Option<ReplaceMemberTask>,
-    /// Recovers from permanent quorum loss using one surviving member. Writes it has not received
-    /// are lost. The task waits until no member's state has changed for a minute. It is rejected if
-    /// the cluster has a quorum or is hibernated, or if another member is a better survivor.
+    /// Recovers from permanent quorum loss using one surviving member. Writes that this member has
+    /// not received are lost. The task waits until no member's state has changed for a minute. It
+    /// is rejected if the cluster has a quorum or is hibernated, or if another voter with intact
+    /// storage is more up to date than the survivor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recover_quorum: Option<RecoverQuorumTask>,
     /// Restores a backup into this cluster. Names, addresses, certificates and the root password
@@ -161,7 +162,8 @@ pub struct CutoverTask {
     /// Proceeds even if clients are still writing directly to etcd. They will get errors.
     #[serde(default)]
     pub accept_direct_writers: bool,
-    /// Use if etcd is lost: proceeds without the writes that were not mirrored.
+    /// Proceeds without the writes that have not been mirrored yet, which are then lost. Use this
+    /// only if the source etcd is lost.
     #[serde(default)]
     pub accept_data_loss: bool,
 }
@@ -195,7 +197,8 @@ pub struct RestoreInPlaceTask {
     /// A completed MetaStoreBackup in the same namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<LocalReference>,
-    /// An artifact or a history archive in a backup store. No MetaStoreBackup is needed.
+    /// An artifact (a backup's snapshot file) or a history archive in a backup store. No
+    /// MetaStoreBackup is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<RestoreSourceSpec>,
     /// Backs up the current data to the same backup store first. This is skipped if the cluster

@@ -15,8 +15,8 @@ pub(crate) struct Options {
     /// List only the backups of this cluster, as NAMESPACE/NAME.
     #[arg(long)]
     cluster: Option<String>,
-    /// The URL at which this machine reaches the bucket. Default: the store's endpoint, which
-    /// never gets this machine's credentials.
+    /// The URL at which this machine reaches the bucket. Default: the store's endpoint. For safety,
+    /// this machine's own credentials are never sent to a custom endpoint unless you pass it here.
     #[arg(long)]
     endpoint: Option<String>,
 }

@@ -18,8 +18,8 @@ pub(crate) struct Keys {
     /// The keys: incident/ID, key=KEY, prefix=PREFIX, namespace/NAME, crd/NAME, or objects such as
     /// deployment/front.
     target: String,
-    /// The namespace of the stored Kubernetes objects, as opposed to --namespace, which is the
-    /// MetaStore cluster's namespace.
+    /// The namespace of the Kubernetes objects that are stored in the cluster. This differs from
+    /// --namespace, which is the namespace of the MetaStoreCluster.
     #[arg(long)]
     object_namespace: Option<String>,
 }

@@ -45,22 +45,23 @@ enum Verb {
     Plan(plan::Options),
     /// Back up a cluster now. No retention policy deletes this backup.
     Backup(backup::Options),
-    /// List the backups in a bucket, oldest first. Needs no cluster, but this machine must reach
-    /// the bucket.
+    /// List the backups in a bucket, oldest first. The MetaStoreCluster need not exist, but this
+    /// machine must be able to reach the bucket.
     Backups(backups::Options),
     /// Restore a backup, either in place or into a new cluster.
     Restore(restore::Options),
-    /// List recent deletions and bulk edits, newest first. Without spec.history, metastore-history
-    /// must be in your PATH.
-    Incidents(incidents::Options),
-    /// Restore deleted keys to the running cluster after you confirm the plan. Refuses Kubernetes
-    /// objects: see `show`. Exits with 3 if the plan omits keys.
-    Undo(undo::Options),
-    /// Print past values of keys, and Kubernetes objects as manifests for `kubectl apply`. Without
+    /// List recent deletions and bulk edits, newest first. If the cluster does not set
     /// spec.history, metastore-history must be in your PATH.
+    Incidents(incidents::Options),
+    /// Restore deleted keys to the running cluster after you confirm the plan. To restore
+    /// Kubernetes objects, use `show` instead. Exits with status 3 if the plan omits some of the
+    /// selected keys.
+    Undo(undo::Options),
+    /// Print past values of keys, and Kubernetes objects as manifests for `kubectl apply`. If the
+    /// cluster does not set spec.history, metastore-history must be in your PATH.
     Show(show::Options),
-    /// Show changes to keys, oldest first. Without spec.history, metastore-history must be in your
-    /// PATH.
+    /// Show changes to keys, oldest first. If the cluster does not set spec.history,
+    /// metastore-history must be in your PATH.
     Log(log::Options),
     /// Open a cluster's web UI in a browser, through a local proxy. Press Ctrl-C to disconnect.
     Ui(ui::Options),

@@ -18,7 +18,8 @@ use crate::task::{base_task_spec, create_task, print_result};
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The MetaStoreBackup or, with --store, an artifact as `backups` prints it.
+    /// The MetaStoreBackup to restore. With --store, a path from the ARTIFACT column of
+    /// `kubectl metastore backups`.
     backup: String,
     /// The MetaStoreBackupStore that has the artifact. Use this if the MetaStoreBackup is lost.
     #[arg(long, conflicts_with = "in_place")]
@@ -27,8 +28,9 @@ pub(crate) struct Options {
     /// endpoint.
     #[arg(long, requires = "store")]
     endpoint: Option<String>,
-    /// Name of the new cluster. It gets the settings of the original, or with --store its size,
-    /// TLS, authentication and network policy.
+    /// Name of the new cluster. It gets the spec of the original cluster. With --store, it gets
+    /// only the settings that the backup records: size, resources, quota, compaction, TLS,
+    /// authentication and network policy.
     #[arg(
         long,
         required_unless_present = "in_place",
@@ -38,11 +40,12 @@ pub(crate) struct Options {
     /// With --to: changes to the spec, as in kubectl patch --type=merge: `{"replicas": 5}`.
     #[arg(long, requires = "to")]
     spec: Option<String>,
-    /// Restore into the original cluster, keeping its name, Service and password. Later writes are
-    /// lost.
+    /// Restore into the original cluster, keeping its name, Service and password. Writes made after
+    /// the backup are lost.
     #[arg(long)]
     in_place: bool,
-    /// With --in-place: the cluster ID, as shown by `status`. Default: prompt for it.
+    /// With --in-place: the cluster ID, as shown by `status`, to confirm that you accept the data
+    /// loss. Default: prompt for it.
     #[arg(long, requires = "in_place")]
     accept_data_loss: Option<String>,
     /// With --in-place: do not back up the current data first.

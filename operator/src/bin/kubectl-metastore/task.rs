@@ -27,7 +27,7 @@ pub(crate) enum Verb {
     MoveLeader {
         #[command(flatten)]
         options: TaskOptions,
-        /// The member. Default: any follower.
+        /// The new leader. Default: any healthy follower.
         #[arg(default_value = "")]
         to: String,
     },
@@ -35,7 +35,7 @@ pub(crate) enum Verb {
     Replace {
         #[command(flatten)]
         options: TaskOptions,
-        /// The member.
+        /// The member to replace.
         member: String,
     },
     /// Check that all members have the same data.
@@ -43,8 +43,9 @@ pub(crate) enum Verb {
     /// Recover from permanent quorum loss using one surviving member. Writes that it has not
     /// received are lost.
     Recover {
-        /// The intact voter with the highest Raft index. If you choose another, the operator names
-        /// it.
+        /// The member to recover from. Choose the voter with intact storage and the highest Raft
+        /// index. If the operator finds a more up-to-date voter, it rejects the task and names that
+        /// voter.
         #[arg(long)]
         survivor: String,
         /// The cluster ID, as shown by `status`, to confirm that you accept the data loss.

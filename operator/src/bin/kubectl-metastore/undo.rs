@@ -30,7 +30,8 @@ pub(crate) struct Options {
     /// Also revert existing keys to the restore point. Nothing is deleted.
     #[arg(long)]
     overwrite: bool,
-    /// First show a diff. Without spec.history, metastore-history must be in your PATH.
+    /// Show a diff of the values before the plan. If the cluster does not set spec.history,
+    /// metastore-history must be in your PATH.
     #[arg(long)]
     diff: bool,
     /// Also write and delete keys with leases, such as locks.
