@@ -1,26 +1,34 @@
-# Replaces the chart's name, or its alias, in the name of the cluster.
+# Replaces the chart's name, or its alias, in the default name of the cluster.
 nameOverride: ""
 # Name of the cluster and of its Service, at most 46 characters. Defaults to `RELEASE-CHART`, or to
-# the release name if that contains the chart's name. A longer default is shortened.
+# the release name if that contains the chart's name. A default name that would be too long is
+# shortened.
 fullnameOverride: ""
-# Labels and annotations of the MetaStoreCluster.
+# Additional labels of the MetaStoreCluster.
 labels: {}
+# Annotations of the MetaStoreCluster.
 annotations: {}
 # The spec of the MetaStoreCluster. docs/reference/metastorecluster.md lists its fields.
 spec:
+  # Number of members: 1, 3, 5 or 7.
   replicas: 3
   storage:
+    # Size of each member's PVC.
     size: 10Gi
-# The spec of a MetaStoreBackupStore, which gets the name of the cluster: {s3: {bucket: my-backups}}
+# If set, the chart creates a MetaStoreBackupStore with this spec, and with the same name as the
+# cluster. Example: `{s3: {bucket: my-backups}}`.
 backupStore: {}
-# Backup schedules by name: {nightly: {schedule: "0 3 * * *"}}. Each value is the spec of a
-# MetaStoreBackupSchedule without clusterRef. Its storeRef defaults to `backupStore`.
+# Backup schedules to create, by name. Each value is the spec of a MetaStoreBackupSchedule without
+# `clusterRef`. Its `storeRef` defaults to the store from `backupStore`. Example: `{nightly:
+# {schedule: "0 3 * * *"}}`.
 backups: {}
-# Users, which need `spec.auth.enabled`: [{name: shop, permissions: [{access: ReadWrite, prefix:
-# shop/}]}]. Each is the spec of a MetaStoreUser without clusterRef. The user NAME of the cluster
-# CLUSTER gets the Secret `CLUSTER-NAME-user`.
+# Users to create, which requires `spec.auth.enabled`. Each item is the spec of a MetaStoreUser
+# without `clusterRef`. The operator writes the credentials of the user NAME in the cluster CLUSTER
+# to the Secret `CLUSTER-NAME-user`. Example: `[{name: shop, permissions: [{access: ReadWrite,
+# prefix: shop/}]}]`.
 users: []
 test:
-  # Image with metastorectl for `helm test`, which reads through the Service. Defaults to the server
-  # image.
+  # Image for `helm test`, which runs `metastorectl` to read from the cluster through its Service.
+  # Defaults to `metastore` with the chart's appVersion as its tag, so set it if your images are in
+  # a registry.
   image: ""
