@@ -1,4 +1,5 @@
-# Prometheus alerts on the operator's metrics. The operator exports none for a hibernated or deleted cluster.
+# Prometheus alerts that are based on the operator's metrics. The operator exports no metrics for a
+# hibernated or deleted cluster, so none of these alerts fires for such a cluster.
 groups:
   - name: metastore-operator
     rules:
@@ -18,7 +19,7 @@ groups:
         annotations:
           summary: 'The MetaStore operator keeps failing to reconcile.'
           runbook: docs/operations/runbooks.md#the-operator-is-not-reconciling
-      # These two fire before the liveness probe restarts the operator, which resets their metrics.
+      # The next two alerts must fire before the liveness probe restarts the operator, because a restart resets their metrics.
       - alert: MetaStoreOperatorWatchFailing
         expr: |
           min by (namespace, kind) (
@@ -36,7 +37,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'Clusters that the MetaStore operator has stopped reconciling: {{ $value }}.'
+          summary: 'The MetaStore operator has stopped reconciling {{ $value }} of its clusters.'
           runbook: docs/operations/runbooks.md#the-operator-is-stalled
       - alert: MetaStoreOperatorUndecodableObject
         expr: 'max by (kind, namespace, name) (metastore_operator_undecodable_objects) > 0'
@@ -59,7 +60,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'Members of {{ $labels.namespace }}/{{ $labels.metastore_cluster }} that Prometheus has no target for: {{ $value }}.'
+          summary: 'Prometheus has no scrape target for {{ $value }} of the members of {{ $labels.namespace }}/{{ $labels.metastore_cluster }}.'
           runbook: docs/operations/runbooks.md#members-are-absent
       - alert: MetaStoreClusterUnavailable
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="Available"}) == 0'
@@ -139,7 +140,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has changes that are not reaching its archive.'
+          summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has changes that are not being written to its history archive.'
           runbook: docs/operations/runbooks.md#the-archive-is-behind
       - alert: MetaStoreUserNotReady
         expr: 'max by (namespace, name) (metastore_operator_unready_users) > 0'

@@ -1,8 +1,15 @@
-# Prometheus alerts. Most use metrics that etcd also exports, so they work for etcd clusters too.
+# Prometheus alerts about MetaStore members. Most use metrics that etcd also exports, so they work
+# for etcd clusters too.
 #
-# A cluster is a job whose name contains "etcd" or "metastore", in one namespace if it runs on Kubernetes.
-# metastore-operator and metastore-archiver are not clusters. `and on (job) up` resolves long-range alerts when a job is removed.
-# A burst stays in a rate for its whole range, so `for` is twice the range: only lasting trouble fires.
+# The rules treat each job whose name contains "etcd" or "metastore" as one cluster, except for
+# metastore-operator and metastore-archiver. On Kubernetes, they also group by namespace.
+#
+# Rules that look back over a long range end with `and on (job) up`, so that their alerts resolve as
+# soon as the job is removed.
+#
+# A short burst raises a rate for the whole range of that rate, such as five minutes. So `for` is
+# twice the range, and an alert fires only for a problem that lasts.
+#
 # Tests check that every metric and runbook exists, and that promtool accepts this file.
 groups:
   - name: metastore-members
@@ -16,8 +23,8 @@ groups:
           summary: '{{ $labels.instance }} is not responding to Prometheus.'
           description: 'The cluster stays available while it has a quorum. Restart this member before another one fails.'
           runbook: docs/operations/runbooks.md#members-down
-      # A leader steps down without a quorum. So while there is a leader, down targets are learners, or are unreachable only from
-      # Prometheus.
+      # A leader steps down when it loses its quorum. So the alert is suppressed while there is a leader: the targets that are
+      # down must then be learners, or be unreachable only from Prometheus.
       - alert: MetaStoreQuorumLost
         expr: |
           sum by (job, namespace) (up{job=~".*(etcd|metastore).*", job!~"metastore-(operator|archiver)"})
@@ -27,7 +34,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'Members of {{ $labels.job }} that respond to Prometheus: {{ $value }}.'
+          summary: '{{ $labels.job }} has lost its quorum. Number of members that respond to Prometheus: {{ $value }}.'
           description: 'Without a quorum, the cluster rejects writes and linearizable reads.'
           runbook: docs/operations/runbooks.md#no-leader
       - alert: MetaStoreNoLeader
@@ -37,7 +44,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} has no leader.'
-          description: 'Its writes and linearizable reads fail. If other members have a leader, this one is partitioned.'
+          description: 'Writes and linearizable reads fail on this member. If the other members have a leader, this member is partitioned from them.'
           runbook: docs/operations/runbooks.md#no-leader
       - alert: MetaStoreFrequentLeaderChanges
         expr: 'max by (job, namespace) (increase(etcd_server_leader_changes_seen_total{job=~".*(etcd|metastore).*"}[20m])) > 5 and on (job) up'
@@ -54,7 +61,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The leader {{ $labels.instance }} is sending heartbeats late.'
-          description: 'It is overloaded. After an election timeout without a heartbeat, the members elect another leader.'
+          description: 'The leader is overloaded. If the followers receive no heartbeat for an election timeout, they elect another leader.'
           runbook: docs/operations/runbooks.md#leader-changes
       - alert: MetaStoreFollowerLagging
         expr: 'metastore_peer_match_lag_entries{job=~".*(etcd|metastore).*"} > 10000'
@@ -62,8 +69,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'Member {{ $labels.To }} is {{ $value }} log entries behind.'
-          description: 'Until it catches up, the cluster tolerates one less failure.'
+          summary: 'Member {{ $labels.To }} is {{ $value }} log entries behind the leader.'
+          description: 'Until this member catches up, the cluster can tolerate one fewer member failure.'
           runbook: docs/operations/runbooks.md#follower-lag
       - alert: MetaStoreMirrorStalled
         expr: 'metastore_mirror_stalled{job=~".*(etcd|metastore).*"} == 1'
@@ -71,8 +78,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'The mirror on {{ $labels.instance }} is stalled.'
-          description: 'Its writes and linearizable reads fail. The source cluster has all the data. If this persists, move the clients back to it.'
+          summary: '{{ $labels.instance }} is not keeping up with the cluster that it mirrors for a live migration.'
+          description: 'Writes and linearizable reads fail on this member. The source cluster still has all the data. If this persists, move the clients back to the source cluster.'
           runbook: docs/operations/runbooks.md#mirror-is-stalled
   - name: metastore-clients
     rules:
@@ -108,7 +115,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $value | humanize }} proposals per second are failing on {{ $labels.instance }}.'
-          description: 'They were not committed in time, and may still take effect.'
+          description: 'These writes were not committed in time. Their clients got an error, but the writes may still take effect.'
           runbook: docs/operations/runbooks.md#failed-proposals
       - alert: MetaStoreSlowWatchers
         expr: 'etcd_debugging_mvcc_slow_watcher_total{job=~".*(etcd|metastore).*"} > 100'
@@ -117,7 +124,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $value }} watchers on {{ $labels.instance }} are behind.'
-          description: 'Their events are delayed. Either they started at an old revision, or their clients are not reading.'
+          description: 'These watchers receive their events late. Either they started at an old revision, or their clients are not reading the events.'
           runbook: docs/operations/runbooks.md#slow-watchers
   - name: metastore-resources
     rules:
@@ -137,7 +144,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $value | humanizePercentage }} of Raft log fsyncs on {{ $labels.instance }} take longer than a second.'
-          description: 'That is as long as an election timeout: a leader on this disk repeatedly stalls all writes.'
+          description: 'A second is as long as the default election timeout. Writes stall whenever this member is needed for a quorum.'
           runbook: docs/operations/runbooks.md#slow-disk
       - alert: MetaStoreCommitsSlow
         expr: '1 - rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~".*(etcd|metastore).*", le="0.256"}[5m]) / ignoring (le) rate(etcd_disk_backend_commit_duration_seconds_count{job=~".*(etcd|metastore).*"}[5m]) > 0.02'
@@ -146,7 +153,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $value | humanizePercentage }} of storage engine commits on {{ $labels.instance }} take longer than 256 ms.'
-          description: 'Writes and reads on this member wait for them.'
+          description: 'Writes and reads on this member wait for these commits.'
           runbook: docs/operations/runbooks.md#slow-disk
       - alert: MetaStoreNetworkSlow
         expr: 'rate(etcd_network_peer_round_trip_time_seconds_sum{job=~".*(etcd|metastore).*"}[5m]) / rate(etcd_network_peer_round_trip_time_seconds_count{job=~".*(etcd|metastore).*"}[5m]) > 0.1'
@@ -155,7 +162,7 @@ groups:
           severity: warning
         annotations:
           summary: 'A round trip from {{ $labels.instance }} to member {{ $labels.To }} takes {{ $value | humanizeDuration }}.'
-          description: 'That is longer than the usual heartbeat interval of 100 ms. Distant members need longer intervals.'
+          description: 'That is longer than the default heartbeat interval of 100 ms. If the members are far apart, raise --heartbeat-interval and --election-timeout.'
           runbook: docs/operations/runbooks.md#slow-network
       - alert: MetaStoreMemberSlow
         expr: 'metastore_slow_member{job=~".*(etcd|metastore).*"} == 1'
@@ -163,8 +170,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} is much slower than its peers: {{ $labels.reason }}.'
-          description: 'Its log has the evidence, and says what the member does about it.'
+          summary: '{{ $labels.instance }} is much slower than its peers (reason: {{ $labels.reason }}).'
+          description: 'The log of this member shows its measurements, and says whether it has transferred leadership or stopped serving clients.'
           runbook: docs/operations/runbooks.md#slow-member
       - alert: MetaStoreApplyBacklog
         expr: 'metastore_apply_backlog_entries{job=~".*(etcd|metastore).*"} > 2500'
@@ -181,16 +188,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} delays or rejects {{ $value | humanize }} requests per second for lack of {{ $labels.resource }}.'
-          description: 'A client is asking for more than the member can serve. The log of the member names it.'
+          summary: '{{ $labels.instance }} is delaying or rejecting {{ $value | humanize }} requests per second, because its {{ $labels.resource }} limit has been reached.'
+          description: 'Clients are sending more requests than the member can serve. The log of the member names the heaviest client.'
           runbook: docs/operations/runbooks.md#throttled-requests
       - alert: MetaStoreFull
         expr: 'max by (job, namespace, server_id) (etcd_debugging_server_alarms{job=~".*(etcd|metastore).*", alarm_type="NOSPACE"}) > 0'
         labels:
           severity: critical
         annotations:
-          summary: 'Member {{ $labels.server_id }} is full: {{ $labels.job }} rejects writes.'
-          description: 'Free space or raise --quota-backend-bytes, and then disarm the alarm. It does not clear automatically.'
+          summary: 'Member {{ $labels.server_id }} has raised the NOSPACE alarm, so {{ $labels.job }} rejects writes.'
+          description: 'Free up space or raise --quota-backend-bytes, and then disarm the alarm. Members do not clear the alarm by themselves.'
           runbook: docs/operations/runbooks.md#low-space
       # etcd has no metastore_quota_used_bytes. Its quota applies to the size of its file.
       - alert: MetaStoreNearlyFull
@@ -202,7 +209,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its quota.'
-          description: 'At 100% the cluster refuses writes (--quota-backend-bytes).'
+          description: 'When the data reaches the quota (--quota-backend-bytes), the cluster rejects writes.'
           runbook: docs/operations/runbooks.md#low-space
       - alert: MetaStoreFillingUp
         expr: |
@@ -215,8 +222,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} will be full within a day.'
-          description: 'It has grown steadily for six hours. Check that the history is compacted.'
+          summary: '{{ $labels.instance }} is predicted to reach its storage quota within a day.'
+          description: 'The prediction is based on the growth of its data over the last six hours. Check that the MVCC history is being compacted.'
           runbook: docs/operations/runbooks.md#low-space
       - alert: MetaStoreDiskNearlyFull
         expr: |
@@ -227,7 +234,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free.'
-          description: 'That is less than --quota-backend-bytes. When the disk is full, the member exits.'
+          description: 'The free space is also less than --quota-backend-bytes. When the disk is full, the member exits.'
           runbook: docs/operations/runbooks.md#nearly-full-disk
       - alert: MetaStoreDataInconsistent
         expr: 'max by (job, namespace, server_id) (etcd_debugging_server_alarms{job=~".*(etcd|metastore).*", alarm_type="CORRUPT"}) > 0'
@@ -246,9 +253,9 @@ groups:
           summary: '{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its file descriptors.'
           description: 'When they run out, clients cannot connect, and the member exits if it cannot open its own files.'
           runbook: docs/operations/runbooks.md#file-descriptors
-      # Fires in the last tenth of a certificate's life, but at most four weeks ahead. A trusted CA that has signed none of the
-      # member's certificates is ignored if its file has one that lives longer. While the operator is running, it watches the
-      # members' own certificates instead, because it knows when they are due for renewal.
+      # Fires in the last 10% of a certificate's lifetime, but at most four weeks before it expires. A trusted CA that has signed none
+      # of the member's certificates is ignored if the same file has a CA that expires later. While the operator is running, its own
+      # alert covers the members' own certificates instead, because the operator knows when they are due for renewal.
       - alert: MetaStoreCertificateExpiring
         expr: |
           metastore_certificate_expiration_timestamp_seconds{job=~".*(etcd|metastore).*"} - time()
@@ -264,7 +271,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The certificate {{ $labels.subject }} in {{ $labels.file }} on {{ $labels.instance }} {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}.'
-          description: 'Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.'
+          description: 'Once the certificate has expired, new connections that depend on it fail. The member loads a renewed file without a restart.'
           runbook: docs/operations/runbooks.md#a-certificate-is-expiring
   - name: metastore-corruption
     rules:
@@ -284,7 +291,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} has been repairing its storage for half an hour.'
-          description: 'Until it finishes, the cluster tolerates one less failure. A repair needs a quorum of the other members.'
+          description: 'Until the repair finishes, the cluster can tolerate one fewer member failure. A repair needs a quorum of the other members.'
           runbook: docs/operations/runbooks.md#corrupt-storage
       - alert: MetaStoreStorageRepaired
         expr: 'increase(metastore_storage_repairs_total{job=~".*(etcd|metastore).*"}[6h]) > 0 and on (job) up'
@@ -306,7 +313,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} has not completed a scrub for three days.'
-          description: 'Corruption in data that no client reads stays undetected.'
+          description: 'A scrub verifies the checksums of all files of a member. Without it, corruption in data that no client reads stays undetected.'
           runbook: docs/operations/runbooks.md#scrub-is-overdue
       - alert: MetaStoreHashMismatch
         expr: 'increase(metastore_hash_mismatches_total{job=~".*(etcd|metastore).*"}[1h]) > 0 and on (job) up'
@@ -314,7 +321,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} has detected a hash mismatch, and no quorum of members has the same hash.'
-          description: 'Nothing is repaired, and clients may read different values from different members.'
+          description: 'The data of the members has diverged, and it is unknown which member is right. No member is repaired automatically, and clients may read different values from different members.'
           runbook: docs/operations/runbooks.md#hash-mismatch
       - alert: MetaStoreSnapshotsRejected
         expr: 'increase(metastore_snapshots_rejected_total{job=~".*(etcd|metastore).*"}[1h]) > 0 and on (job) up'

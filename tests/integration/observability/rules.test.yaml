@@ -37,7 +37,7 @@ tests:
               severity: critical
               job: metastore
             exp_annotations:
-              summary: "Members of metastore that respond to Prometheus: 1."
+              summary: "metastore has lost its quorum. Number of members that respond to Prometheus: 1."
               description: "Without a quorum, the cluster rejects writes and linearizable reads."
               runbook: docs/operations/runbooks.md#no-leader
   - name: only one of two clusters loses its leader
@@ -62,7 +62,7 @@ tests:
               instance: a
             exp_annotations:
               summary: a has no leader.
-              description: Its writes and linearizable reads fail. If other members have a leader, this one is partitioned.
+              description: Writes and linearizable reads fail on this member. If the other members have a leader, this member is partitioned from them.
               runbook: docs/operations/runbooks.md#no-leader
   - name: a 10% put error rate fires, but a single failure of a rarely used method does not
     interval: 1m
@@ -129,8 +129,8 @@ tests:
               job: metastore
               server_id: 8e9e05c52164694d
             exp_annotations:
-              summary: "Member 8e9e05c52164694d is full: metastore rejects writes."
-              description: Free space or raise --quota-backend-bytes, and then disarm the alarm. It does not clear automatically.
+              summary: "Member 8e9e05c52164694d has raised the NOSPACE alarm, so metastore rejects writes."
+              description: Free up space or raise --quota-backend-bytes, and then disarm the alarm. Members do not clear the alarm by themselves.
               runbook: docs/operations/runbooks.md#low-space
       - eval_time: 2m
         alertname: MetaStoreDataInconsistent
@@ -164,7 +164,7 @@ tests:
               instance: a
             exp_annotations:
               summary: Only 5% of the disk of a is free.
-              description: That is less than --quota-backend-bytes. When the disk is full, the member exits.
+              description: The free space is also less than --quota-backend-bytes. When the disk is full, the member exits.
               runbook: docs/operations/runbooks.md#nearly-full-disk
   - name: member a has a stalled disk, and b is slow for a minute
     interval: 1m
@@ -179,8 +179,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: metastore, instance: a, reason: storage}
             exp_annotations:
-              summary: 'a is much slower than its peers: storage.'
-              description: Its log has the evidence, and says what the member does about it.
+              summary: 'a is much slower than its peers (reason: storage).'
+              description: The log of this member shows its measurements, and says whether it has transferred leadership or stopped serving clients.
               runbook: docs/operations/runbooks.md#slow-member
   - name: member a repairs itself, b stays corrupt, and the repair of c does not finish
     interval: 1m
@@ -220,7 +220,7 @@ tests:
           - exp_labels: {severity: critical, job: metastore, instance: c}
             exp_annotations:
               summary: c has been repairing its storage for half an hour.
-              description: Until it finishes, the cluster tolerates one less failure. A repair needs a quorum of the other members.
+              description: Until the repair finishes, the cluster can tolerate one fewer member failure. A repair needs a quorum of the other members.
               runbook: docs/operations/runbooks.md#corrupt-storage
       - eval_time: 10m
         alertname: MetaStoreStorageRepaired
@@ -265,12 +265,12 @@ tests:
           - exp_labels: {severity: warning, job: metastore, instance: a}
             exp_annotations:
               summary: a has not completed a scrub for three days.
-              description: Corruption in data that no client reads stays undetected.
+              description: A scrub verifies the checksums of all files of a member. Without it, corruption in data that no client reads stays undetected.
               runbook: docs/operations/runbooks.md#scrub-is-overdue
           - exp_labels: {severity: warning, job: metastore, instance: c}
             exp_annotations:
               summary: c has not completed a scrub for three days.
-              description: Corruption in data that no client reads stays undetected.
+              description: A scrub verifies the checksums of all files of a member. Without it, corruption in data that no client reads stays undetected.
               runbook: docs/operations/runbooks.md#scrub-is-overdue
   - name: member a detects a hash mismatch, and b rejects a snapshot
     interval: 1m
@@ -292,7 +292,7 @@ tests:
           - exp_labels: {severity: critical, job: metastore, instance: a}
             exp_annotations:
               summary: a has detected a hash mismatch, and no quorum of members has the same hash.
-              description: Nothing is repaired, and clients may read different values from different members.
+              description: The data of the members has diverged, and it is unknown which member is right. No member is repaired automatically, and clients may read different values from different members.
               runbook: docs/operations/runbooks.md#hash-mismatch
       - eval_time: 10m
         alertname: MetaStoreSnapshotsRejected
@@ -613,7 +613,7 @@ tests:
           - exp_labels: {severity: warning, job: metastore, instance: a, file: server.crt, index: "0", role: own, subject: CN=x}
             exp_annotations:
               summary: The certificate CN=x in server.crt on a expires in 27d 23h 0m 0s.
-              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              description: Once the certificate has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
               runbook: docs/operations/runbooks.md#a-certificate-is-expiring
       - eval_time: 122m
         alertname: MetaStoreCertificateExpiring
@@ -635,7 +635,7 @@ tests:
           - exp_labels: {severity: warning, job: metastore, instance: a, file: tls.crt, index: "0", role: own, subject: CN=x}
             exp_annotations:
               summary: The certificate CN=x in tls.crt on a expires in 4m 0s.
-              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              description: Once the certificate has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
               runbook: docs/operations/runbooks.md#a-certificate-is-expiring
       - eval_time: 70m
         alertname: MetaStoreCertificateExpiring
@@ -643,7 +643,7 @@ tests:
           - exp_labels: {severity: warning, job: metastore, instance: a, file: tls.crt, index: "0", role: own, subject: CN=x}
             exp_annotations:
               summary: The certificate CN=x in tls.crt on a has expired.
-              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              description: Once the certificate has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
               runbook: docs/operations/runbooks.md#a-certificate-is-expiring
   - name: certificates of one hour and of one day are renewed at two thirds of their life, and loaded two minutes later
     interval: 1m
@@ -703,12 +703,12 @@ tests:
           - exp_labels: {severity: warning, job: metastore, instance: a, file: ca.crt, index: "0", role: issuer, subject: CN=x}
             exp_annotations:
               summary: The certificate CN=x in ca.crt on a expires in 1d 0h 0m 0s.
-              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              description: Once the certificate has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
               runbook: docs/operations/runbooks.md#a-certificate-is-expiring
           - exp_labels: {severity: warning, job: metastore, instance: a, file: clients.crt, index: "0", role: trusted, subject: CN=x}
             exp_annotations:
               summary: The certificate CN=x in clients.crt on a expires in 1d 0h 0m 0s.
-              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              description: Once the certificate has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
               runbook: docs/operations/runbooks.md#a-certificate-is-expiring
   # The operator backdates its certificates by a day, so one of an hour is always in its last tenth.
   - name: the operator renews certificates of one hour, and restarts for five minutes
@@ -743,7 +743,7 @@ tests:
           - exp_labels: {severity: warning, job: metastore, instance: b, file: tls.crt, index: "0", role: own, subject: CN=x}
             exp_annotations:
               summary: The certificate CN=x in tls.crt on b expires in 50m 0s.
-              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              description: Once the certificate has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
               runbook: docs/operations/runbooks.md#a-certificate-is-expiring
       - eval_time: 30m
         alertname: MetaStoreCertificateExpiring
@@ -751,12 +751,12 @@ tests:
           - exp_labels: {severity: warning, job: metastore, instance: a, file: tls.crt, index: "0", role: own, subject: CN=x, namespace: shop, metastore_cluster: c}
             exp_annotations:
               summary: The certificate CN=x in tls.crt on a expires in 30m 0s.
-              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              description: Once the certificate has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
               runbook: docs/operations/runbooks.md#a-certificate-is-expiring
           - exp_labels: {severity: warning, job: metastore, instance: b, file: tls.crt, index: "0", role: own, subject: CN=x}
             exp_annotations:
               summary: The certificate CN=x in tls.crt on b expires in 30m 0s.
-              description: Once it has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
+              description: Once the certificate has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
               runbook: docs/operations/runbooks.md#a-certificate-is-expiring
   - name: the operator does not watch the CA that a user has provided
     interval: 1m
