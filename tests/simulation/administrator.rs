@@ -148,6 +148,8 @@ impl Administrator {
     /// cluster.
     fn endpoint(&mut self) -> Endpoint {
         let is_healed = self.shared.membership.stop.load(Ordering::Relaxed);
+        // Keep the filter: `choose` draws different random numbers from an iterator whose length is
+        // known, which would change what every seed does.
         let candidates = self.members.iter().filter(|_| is_healed);
         match candidates.choose(&mut self.random) {
             Some(member) => self.shared.endpoints[*member as usize - 1].clone(),

@@ -1287,8 +1287,8 @@ fn failed_transfer(seed: u64) -> Result<String, String> {
     simulation.run()
 }
 
-/// The leader's links become slow, so it hands over once. When it is made leader again on request,
-/// it stays.
+/// The leader's links become slow, so it transfers leadership once. When it is made leader again on
+/// request, it remains the leader.
 fn slow_leader(seed: u64) -> Result<String, String> {
     const HANDOVER_TICKS_MAX: u64 = 30 * ELECTION_TIMEOUT_MS;
     let mut simulation = Simulation::new(seed, IDEAL);

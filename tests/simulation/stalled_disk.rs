@@ -5,7 +5,8 @@ use rand::Rng;
 use crate::member::ELECTION_TIMEOUT_MS;
 use crate::{IDEAL, SETTLING_TICKS, Simulation, check};
 
-/// The range of the stall's length, in election timeouts. A leader withdraws after about ten.
+/// The range of the stall's length, in election timeouts. A leader stops serving clients after
+/// about ten.
 const STALL_ELECTION_TIMEOUTS: std::ops::RangeInclusive<u64> = 30..=40;
 /// The pause between the writes that keep the cluster moving while the clients wait for the
 /// stalled member.
@@ -18,8 +19,8 @@ pub(crate) fn run(seed: u64) -> Result<String, String> {
     stall(simulation, is_leader)
 }
 
-/// The stalled member, and no other, must withdraw. If it leads, it must hand over. It must return
-/// once its disk responds.
+/// The stalled member, and no other, must stop serving clients. If it is the leader, it must
+/// transfer leadership. It must resume serving once its disk responds.
 fn stall(mut simulation: Simulation, is_leader: bool) -> Result<String, String> {
     simulation.step_for(SETTLING_TICKS)?;
     let leader = simulation.wait_for_leader()?;
@@ -34,15 +35,15 @@ fn stall(mut simulation: Simulation, is_leader: bool) -> Result<String, String> 
     simulation.step_for(ELECTION_TIMEOUT_MS)?;
     simulation.members[&stalled].set_disk_latency(0);
 
-    let mut withdrawn = Vec::new();
-    while withdrawn.is_empty() && simulation.tick < end {
+    let mut not_serving = Vec::new();
+    while not_serving.is_empty() && simulation.tick < end {
         simulation.write_via_each(&[healthy])?;
         simulation.step_for(WRITE_INTERVAL_TICKS)?;
-        withdrawn = withdrawn_members(&mut simulation)?;
+        not_serving = members_not_serving(&mut simulation)?;
     }
-    if withdrawn != [stalled] {
+    if not_serving != [stalled] {
         return Err(format!(
-            "the disk of {stalled} has stalled, and {withdrawn:?} have withdrawn"
+            "the disk of {stalled} has stalled, and {not_serving:?} have stopped serving"
         ));
     }
 
@@ -52,14 +53,14 @@ fn stall(mut simulation: Simulation, is_leader: bool) -> Result<String, String> 
     }
 
     simulation.step_for(SETTLING_TICKS)?;
-    let withdrawn = withdrawn_members(&mut simulation)?;
-    if !withdrawn.is_empty() {
-        return Err(format!("{withdrawn:?} have not returned after the stall"));
+    let not_serving = members_not_serving(&mut simulation)?;
+    if !not_serving.is_empty() {
+        return Err(format!("{not_serving:?} have not returned after the stall"));
     }
     simulation.run()
 }
 
-fn withdrawn_members(simulation: &mut Simulation) -> Result<Vec<u64>, String> {
+fn members_not_serving(simulation: &mut Simulation) -> Result<Vec<u64>, String> {
     let ids = simulation.invoke_all(&simulation.running(), |member| {
         let id = member.replication.member_id.0;
         Box::pin(async move { member.storage_stall_reason().map(|_| id) })
@@ -69,7 +70,7 @@ fn withdrawn_members(simulation: &mut Simulation) -> Result<Vec<u64>, String> {
 
 #[test]
 #[ignore = "slow"]
-fn a_follower_with_a_stalled_disk_withdraws_and_returns() {
+fn a_follower_with_a_stalled_disk_stops_serving_and_returns() {
     check([metastore_tests::seed()], |seed| {
         stall(Simulation::new(seed, IDEAL), false)
     });

@@ -19,8 +19,8 @@ const SERIES_GAP_MS: i64 = 30 * SECOND_MS;
 /// The maximum time between related edits, or between changes to cluster-scoped objects, in one
 /// incident.
 const BURST_GAP_MS: i64 = 5 * SECOND_MS;
-/// How long after its start an incident can grow through links that rest on timing. Without a
-/// limit, steady churn would chain unrelated accidents together.
+/// How long after its start an incident can grow through links that are based only on timing.
+/// Without a limit, steady churn would chain unrelated accidents together.
 const TIMING_SPAN_MS: i64 = 30 * SECOND_MS;
 /// The assumed write rate when revisions have no timestamps.
 const REVISIONS_PER_SECOND: i64 = 4;
@@ -31,7 +31,8 @@ const ROUTINE_EDITS: u32 = 4;
 const ROUTINE_GAP_MS: i64 = 5 * MINUTE_MS;
 const SHOWN_KINDS: usize = 4;
 
-/// The client of a revision with several objects.
+/// What is shown as the client of a revision that changed several objects. The API server never
+/// writes such a revision.
 pub const DIRECT_WRITE: &str = "a direct write to the store";
 
 const HELM_RELEASE: &str = "sh.helm.release.v1.";
@@ -224,7 +225,8 @@ enum Link {
 }
 
 impl Link {
-    /// Whether the changes have little in common but their time.
+    /// Whether changes with this link have little in common, except that they happened at about the
+    /// same time.
     fn rests_on_timing(&self) -> bool {
         matches!(
             self,
@@ -512,7 +514,8 @@ impl Detector {
             let likely_writer =
                 writer.or(managers.max_by_key(|manager| (manager.time, manager.is_controller())));
 
-            // Kubernetes' controllers remove taints and the like, but hardly ever a label.
+            // If the writer is only a guess, a changed label suggests a user: Kubernetes'
+            // controllers remove fields such as taints, but hardly ever a label.
             let changes_labels = || {
                 before.is_some_and(|before| {
                     before.json()["metadata"]["labels"] != object.json()["metadata"]["labels"]
@@ -520,7 +523,8 @@ impl Detector {
             };
             let is_controller = likely_writer.is_some_and(|manager| manager.is_controller())
                 && (writer.is_some() || !changes_labels());
-            // An owner can regenerate its other dependents, but not a password.
+            // Ignore edits of objects that have an owner, which can regenerate them. Secrets are
+            // the exception, because a password cannot be regenerated.
             if is_controller || !object.owners().is_empty() && object.name.resource != "secrets" {
                 return false;
             }
@@ -633,8 +637,8 @@ impl Detector {
         }
 
         let has_ttl = |job: &Object| job.json()["spec"]["ttlSecondsAfterFinished"].is_number();
-        // The finalizer of a custom resource often deletes more, as that of an Argo CD Application
-        // does.
+        // The finalizer of a custom resource often deletes other objects. An Argo CD Application is
+        // an example.
         let holds_more = name.is_claim()
             || name.crd_name().is_some() && object.is_some_and(Object::may_have_finalizers);
         candidate.change.is_routine |= !owners.is_empty() && !holds_more
@@ -707,7 +711,9 @@ impl Detector {
                 .is_ok_and(|incident| is_within(incident.first, when, TIMING_SPAN_MS))
         };
 
-        // All linked incidents are merged, so timing must not add a young one to an old one either.
+        // Links that are based only on timing count only if all incidents involved began within
+        // `TIMING_SPAN_MS`. Linked incidents are merged, so an older incident would otherwise grow
+        // by absorbing a recent one.
         let mut linked: BTreeSet<_> = find(false).collect();
         if linked.iter().all(is_young) {
             linked.extend(find(true).filter(is_young));
@@ -820,8 +826,8 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
         return;
     }
 
-    // Some custom resources come and go with every Pod, such as the addresses of a network plugin,
-    // so time alone links none of them.
+    // Some custom resources are created and deleted with every Pod, such as the addresses of a
+    // network plugin. So timing alone does not link a custom resource to other objects.
     let crd_name = name.crd_name();
     if crd_name.is_none() {
         if name.namespace.is_none() {

@@ -164,7 +164,8 @@ enum Command {
     },
     /// Restores deleted or overwritten keys in the running cluster after you confirm a plan. Exits
     /// with status 3 if some keys were not restored. For Kubernetes objects, use `show` instead
-    // The flags for objects are accepted, so that the refusal can say what to do instead.
+    // The flags for Kubernetes objects are accepted but hidden, so that the error can say what to
+    // do instead.
     #[command(
         mut_arg("what", |what| what.help("incident/ID, key=KEY, prefix=PREFIX, or revert=FILE (an earlier undo)")),
         mut_arg("namespace", |flag| flag.hide(true)),

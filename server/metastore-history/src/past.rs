@@ -180,7 +180,8 @@ impl RestorePointSearch<'_> {
         let registry = &self.selection.registry;
         let is_missing = |old: &KeyValue| {
             past.state.get(&old.key).is_none_or(|pair| {
-                // A controller recreates a PVC empty, and a Secret with other contents.
+                // A recreated object counts as missing: a controller recreates a PVC without its
+                // data, and a Secret with different contents.
                 let is_recreated = registry.is_kubernetes_value(pair)
                     && pair.create_revision != old.create_revision;
                 is_recreated || registry.is_terminating(pair)
@@ -213,8 +214,8 @@ impl RestorePointSearch<'_> {
         }
     }
 
-    /// A snapshot can be a backup of a good object, or the history of a bad edit. Only the user
-    /// knows which.
+    /// Warns that the selected object was edited before the snapshot was taken. The user may want
+    /// the snapshot's version, or the version before a bad edit, and only the user knows which.
     async fn mention_last_edit(&self, past: &mut PastState) -> anyhow::Result<()> {
         let is_object = |pair| self.selection.registry.is_kubernetes_value(pair);
         if past.cause.is_some()
@@ -320,7 +321,8 @@ impl RestorePointSearch<'_> {
                            previous,
                        }: &Event| match previous {
             Some(old) if registry.is_kubernetes_value(old) => {
-                // Binding a recreated PVC, or autoscaling, must not hide what a user did.
+                // A controller's edit, such as binding a recreated PVC or autoscaling, must not
+                // hide the user's change before it.
                 let is_by_controller = registry.object(pair).is_some_and(|object| {
                     let writer = object.writer(registry.object(old).as_ref());
                     writer.is_some_and(FieldManager::is_controller)

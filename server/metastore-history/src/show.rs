@@ -61,8 +61,9 @@ const RUNTIME_RESOURCES: [&str; 7] = [
 
 /// Stands for all other resources in [`ORDER`].
 const OTHERS: &str = "*";
-/// The order of the manifests. An object follows what it needs. Whatever can reject requests comes
-/// last: a new quota does so until its usage is counted, and a webhook until its Pods run.
+/// The order of the manifests. Each object comes after the objects that it depends on. Objects that
+/// can make the API server reject requests come last: a new quota rejects them until its usage is
+/// counted, and a webhook rejects them until its Pods are running.
 const ORDER: [&str; 28] = [
     NAMESPACES,
     CRDS,
@@ -318,7 +319,8 @@ pub async fn run(flags: &Flags, search: &RestorePointSearch<'_>) -> anyhow::Resu
     output.print()
 }
 
-/// Warns about current objects that would defeat the manifests of the same names.
+/// Warns about existing objects that would keep the manifests with the same names from restoring
+/// anything.
 async fn warn_about_conflicts(
     cluster: &Cluster,
     registry: &Registry,
@@ -365,7 +367,8 @@ fn reason_to_skip(object: &Object, past: &PastState, flags: &Flags) -> Option<Re
         return Some(unreadable_reason(object));
     }
 
-    // A controller would recreate a PVC empty, and a Secret with other contents.
+    // These are printed even if a controller manages them: it would recreate a PVC without its
+    // data, and a Secret with different contents.
     let holds_data = [CLAIMS, "secrets"].contains(&resource);
     let runs_once = resource == "jobs"
         || resource == "pods"

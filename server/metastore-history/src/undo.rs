@@ -227,7 +227,8 @@ pub async fn preview(
     })
 }
 
-/// Runs an undo. `stop_signal` starts to catch the signals that interrupt it.
+/// Runs an undo. Calling `stop_signal` installs the handlers for the signals that interrupt the
+/// undo.
 pub async fn run<F: Future<Output = ()>>(
     flags: &Flags,
     reader: &Reader<'_>,
@@ -308,8 +309,8 @@ impl Undo<'_> {
         if let Some(revision) = flags.planned_at {
             match observe_at(cluster, past, revision).await? {
                 Some(then) => plan.limit_to(&Plan::new(past, &then, &flags.options)),
-                // The dry run's revision is compacted, so overwrite only what is certain to be
-                // older.
+                // The dry run's revision is compacted, so overwrite only the keys that have not
+                // changed since that revision.
                 None => plan.retain(|write| {
                     let current = write.current.as_ref();
                     current.is_none_or(|pair| pair.mod_revision <= revision)
@@ -326,7 +327,7 @@ impl Undo<'_> {
         Ok(plan)
     }
 
-    /// Executes a confirmed plan, and prints how to revert it however that ends.
+    /// Executes a confirmed plan, and prints how to revert it, even if the execution fails.
     async fn apply(&mut self, plan: Plan, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
         let mut has_begun = false;
         let work = async {

@@ -156,8 +156,8 @@ pub fn storage(config: &Config, identity: &Identity, health: &Arc<Health>) -> St
     }
 }
 
-/// Resolves the addresses of peers. A repair empties the member list, so the health record comes
-/// next.
+/// Resolves the addresses of peers. A repair empties the member list, so the addresses in the
+/// health record and the identity's seed members serve as fallbacks.
 pub fn peers(identity: &Identity, health: &Health, state_machine: &StateMachine) -> Arc<Peers> {
     let known = [health.peers(), identity.seeds.clone()].concat();
     Arc::new(Peers::new(Arc::clone(&state_machine.member_list), known))

@@ -1,11 +1,13 @@
-//! Connections that arrive before the member is ready, or while it has withdrawn.
+//! Connections that arrive before the member is ready, or while it has stopped serving clients
+//! because its storage is stalled.
 //!
-//! Browsers and probes are served immediately, so that the web UI can show what the member is waiting for.
-//! gRPC connections are held before the handshake, which makes their clients send requests to other
-//! members.
+//! Browsers and probes are served immediately, so that the web UI can show what the member is
+//! waiting for. gRPC connections are held before the handshake, which makes their clients send
+//! requests to other members.
 //!
-//! A withdrawn member declines a held connection before its client gives up, and the client opens
-//! the next one at once. So a connection is always waiting when the member returns.
+//! During a storage stall, the member declines a held connection before the client's connect
+//! timeout expires, and the client immediately opens a new one. A connection is therefore always
+//! waiting when the member resumes serving.
 
 use std::time::Duration;
 
@@ -17,11 +19,12 @@ use tokio::net::TcpStream;
 /// Until the member is ready, a held connection is closed after this time, because its client may
 /// be gone. gRPC clients reconnect after 20 seconds.
 const STARTUP_HOLD_TIMEOUT: Duration = Duration::from_secs(60);
-/// A withdrawn member declines a connection after this time. That is well within gRPC's 20 seconds,
-/// and rare enough that the handshakes of many clients cost little.
+/// During a storage stall, a held connection is declined after this time. It is well below gRPC's
+/// connect timeout of 20 seconds, but long enough that the repeated handshakes of many clients cost
+/// little.
 const STALLED_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
-/// For this long after a withdrawal, a load balancer may still pick this member. A connection is
-/// then held only briefly, so that its client soon tries another.
+/// For this long after a storage stall begins, a load balancer may still pick this member. A
+/// connection is then held only briefly, so that its client soon tries another member.
 const LOAD_BALANCER_DELAY: Duration = Duration::from_secs(20);
 const BRIEF_HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Enough for a request line, and for a TLS `ClientHello` with post-quantum key shares.
@@ -36,8 +39,8 @@ pub fn are_held(member: &Member) -> bool {
     !*member.ready.borrow() || member.storage_stall.borrow().is_some()
 }
 
-/// Holds a connection, and returns it with what is to be done with it, or `None` if it is to be
-/// closed.
+/// Holds a connection until the member serves clients or the hold times out. Returns the connection
+/// and whether to serve or decline it, or `None` if the caller should close it.
 pub async fn admit(socket: StreamSocket, member: &Member) -> Option<(DetachedSocket, Reception)> {
     let mut ready = member.ready.subscribe();
     let mut stall = member.storage_stall.subscribe();

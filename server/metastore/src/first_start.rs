@@ -194,8 +194,8 @@ async fn check_not_bootstrapped(
     seeds: &[SeedMember],
 ) -> Result<(), BootstrapError> {
     let peers = seeds.iter().filter(|seed| seed.id != local_id);
-    // In a new cluster, no member can respond yet. A stale list is no reason to wait, because the
-    // others may need this member for their quorum.
+    // Errors are ignored, because in a new cluster no member can respond yet. Do not wait for an
+    // up-to-date member list either: the other members may need this one to form a quorum.
     let lists = fetch_member_lists(dialer, peers).await.unwrap_or_default();
     let mut members = lists.iter().flat_map(|list| &list.members);
     let has_started =
@@ -243,9 +243,11 @@ async fn join(
     }
 }
 
-/// Returns `None` if the peers only have stale member lists. Such a list may not show that this
-/// member has run before. It would then vote without the entries that it had acknowledged. The list
-/// may also predate this member, so it cannot prove `--initial-cluster` wrong.
+/// Makes one attempt to join. Returns `None` if the peers only have stale member lists.
+///
+/// A stale list may not show that this member has run before. If the member joined anyway, it would
+/// vote without the entries that it had acknowledged. A stale list may also be older than this
+/// member's addition, so it cannot prove `--initial-cluster` wrong.
 async fn try_join(
     config: &Config,
     dialer: &PeerDialer,
@@ -260,8 +262,10 @@ async fn try_join(
             is_stale,
         } = list;
 
-        // If the cluster is just the peer and this member, the peer is in every quorum, so it lacks
-        // no committed entry. It may also have no quorum, if this member was added by etcd.
+        // In a cluster of just the peer and this member, even an unconfirmed list is current: the
+        // peer is part of every quorum, so it has every committed entry. Waiting could take
+        // forever, because if etcd added this member, the peer may have no quorum until this member
+        // joins.
         let is_local =
             |member| configured_name(member, initial_cluster).is_ok_and(|name| name == config.name);
         let is_current = !is_stale || members.len() == 2 && members.iter().any(is_local);

@@ -116,8 +116,9 @@ fn restart() -> io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
 
-    // Once the binary has been replaced on disk, its path ends with " (deleted)". Until then, use
-    // that path: it gives the process the name by which `pkill` and `ps` find it.
+    // Prefer the binary's real path, because it gives the process the name by which `pkill` and
+    // `ps` find it. If the binary has been replaced on disk, that path ends with " (deleted)" and
+    // does not exist, so fall back to `/proc/self/exe`.
     let path = std::env::current_exe()
         .ok()
         .filter(|path| path.exists())

@@ -11,8 +11,9 @@ const MEMLOCK_HINT: &str = "raise the memlock limit (`ulimit -l unlimited`, Limi
 /// costs no memory.
 ///
 /// This needs the right to lock unlimited memory, because the first allocation above a finite limit
-/// would abort the process. etcd starts if its database fits into the limit, so the member then
-/// runs without the lock.
+/// would abort the process. With a finite limit, the member logs a warning and runs without the
+/// lock. It must not refuse to start, because etcd starts as long as its database fits into the
+/// limit.
 pub fn lock_or_warn() {
     let limit = getrlimit(Resource::Memlock).current;
     let has_ipc_lock =

@@ -61,7 +61,9 @@ impl ConnectionService for Routes {
                 .handle_http(request, remote, traffic)
                 .boxed();
         }
-        // For connections that were taken for a browser's. Calls that cross the GOAWAY are served.
+        // During a storage stall, a gRPC call can still arrive on a connection that was admitted
+        // because it looked like a browser's. Reject such calls, but only after an election
+        // timeout, so that calls that were in flight when the GOAWAY was sent are still served.
         let member = self.services.member();
         if let Some(stall) = &*member.storage_stall.borrow()
             && stall.since.elapsed() > member.replication.election_timeout()
@@ -170,13 +172,17 @@ impl Routes {
             return Err(rejection.into());
         }
 
-        // A proxy's rules for etcd do not know the other routes, which have only one spelling.
+        // The access rules of a reverse proxy for etcd do not cover the routes that etcd lacks.
+        // Those routes match only their exact path, so that no alternative spelling can bypass the
+        // rules.
         let find_own = |path: &str| find(path).filter(|route| !route.is_etcds());
         let parameter = request
             .uri()
             .query()
             .and_then(|query| query.split('&').next());
-        // A request with a body means what it means to etcd: a proxy may have approved that body.
+        // A query parameter selects one of our routes only if the body is empty. A proxy may have
+        // approved the request because of its body, so such a request must behave as it does in
+        // etcd.
         let has_empty_body = request.body().size_hint().exact() == Some(0);
         let view = match parameter {
             Some(parameter) if has_empty_body => find_own(&format!("{sent}?{parameter}")),
@@ -226,7 +232,7 @@ impl Routes {
         let is_extension = route.is_some_and(Route::is_extension);
         let rejection = match self.access.rejection(&request, is_extension) {
             Some(rejection) => {
-                // The audit log must not take the sender for the certificate's user.
+                // The audit log must not attribute the rejected request to the certificate's user.
                 request.extensions_mut().remove::<PeerCertificate>();
                 Some((rejection.reason(), rejection.response()))
             }
@@ -259,8 +265,10 @@ impl Routes {
 
     /// Removes a client certificate that must not identify a user, or rejects the request.
     ///
-    /// The certificate may be that of a reverse proxy, so it counts only with a flag. Even then, a
-    /// foreign page cannot use a browser's. etcd's gateway reports that it ignores a name.
+    /// The certificate may belong to a reverse proxy, so it identifies a user only with
+    /// `--enable-http-cert-auth`. Even then it is ignored for a cross-origin request, so that
+    /// another website cannot use the browser's certificate. If authentication is enabled, the JSON
+    /// gateway rejects a request whose common name would be ignored, as etcd's does.
     fn check_certificate(
         &self,
         route: &Route,
@@ -319,7 +327,8 @@ impl Routes {
     }
 }
 
-/// In the JSON gateway or the plain HTTP API. A withdrawn member still serves these.
+/// Whether the path renews a lease, in the JSON gateway or the plain HTTP API. A member serves
+/// these requests even during a storage stall.
 fn is_keep_alive(path: &str) -> bool {
     path == "/v3/lease/keepalive" || path.starts_with("/leases/") && path.ends_with("/keepalive")
 }

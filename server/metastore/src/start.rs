@@ -307,8 +307,11 @@ fn prepare_data_directory(config: &Config) -> std::io::Result<PathBuf> {
     Ok(directory)
 }
 
-/// RocksDB replaces files whenever it opens a store, so one run as root locks the owner out. The
-/// member does not change owners itself: the owner could redirect it to any file with a link.
+/// Warns if root starts the member in another user's data directory.
+///
+/// RocksDB replaces files whenever it opens a store, so after a single run as root, the owner can
+/// no longer open it. The member does not run `chown` itself, because the owner could use a link to
+/// make it change the owner of any file.
 fn warn_if_root_is_not_the_owner(config: &Config) {
     use std::os::unix::fs::MetadataExt;
     let directory = config.member_dir();
@@ -569,7 +572,8 @@ async fn join(
 
     let consensus = &member.replication.consensus;
     if let Some((hash, hash_time)) = hash_at_start {
-        // The peers have as much to read as this member had, and they also serve clients.
+        // Allow the peers twice as long as this member needed: they hash the same amount of data,
+        // and serve clients at the same time.
         let peer_hash_time = 2 * hash_time;
         init_daemon::extend_timeout(peer_hash_time);
 
@@ -800,7 +804,7 @@ fn handle_removal(config: &Config, member: &Member) -> Result<(), RunError> {
     }
 }
 
-/// Sends the clients elsewhere whenever the leader announces this member's removal.
+/// Makes the clients connect to other members whenever the leader announces this member's removal.
 async fn pause_before_removal(member: &Member, clients: &ClientThreads) -> Infallible {
     let mut announced = member.removal_announced.subscribe();
     let pause = PAUSE_ELECTION_TIMEOUTS * member.replication.election_timeout();
@@ -818,13 +822,15 @@ async fn pause_before_removal(member: &Member, clients: &ClientThreads) -> Infal
             clients.connections().set_paused(false);
         }
 
-        // A removal that keeps failing must not keep the clients out.
+        // Ignore announcements for a while, so that a removal that keeps failing does not keep this
+        // member from serving clients.
         tokio::time::sleep(10 * pause).await;
         announced.mark_unchanged();
     }
 }
 
-/// Lets the clients go while the member cannot serve them, in the same order as [`drain`].
+/// Stops serving clients while the storage is stalled, and resumes afterwards. The steps are in the
+/// same order as in [`drain`].
 async fn stop_serving_during_storage_stalls(
     member: &Member,
     clients: &ClientThreads,
@@ -832,7 +838,8 @@ async fn stop_serving_during_storage_stalls(
     let replication = &member.replication;
     let connections = clients.connections();
     let mut stall = member.storage_stall.subscribe();
-    // A probe's new connection keeps `go_away` from returning.
+    // `go_away` needs a timeout, because a new connection from a health probe keeps it from
+    // returning.
     let timeout = replication.election_timeout();
     let go_away = async || drop(tokio::time::timeout(timeout, connections.go_away()).await);
 
@@ -842,7 +849,7 @@ async fn stop_serving_during_storage_stalls(
         go_away().await;
         replication.drain(Drain::ExceptKeepAlives);
 
-        // Again, for the connections that were in their handshake.
+        // Repeat the GOAWAY for connections that were still in their handshake the first time.
         tokio::time::sleep(timeout).await;
         go_away().await;
 
@@ -851,10 +858,11 @@ async fn stop_serving_during_storage_stalls(
     }
 }
 
-/// Lets the clients go. Every exit takes this way.
+/// Stops serving clients and drains their connections, whatever the reason for the exit.
 ///
-/// Connections get their GOAWAY before any stream ends. clientv3 logs in before it resumes a watch.
-/// It would do so on the same connection otherwise, and end the watch for good if that fails.
+/// Each connection gets its GOAWAY before any stream ends. The order matters because clientv3 logs
+/// in before it resumes a watch. Without the GOAWAY, it would log in on the same connection, and
+/// would end the watch permanently if that login failed.
 async fn drain(member: &Member, clients: &ClientThreads, reason: &ExitReason) {
     let replication = &member.replication;
     let connections = clients.connections();

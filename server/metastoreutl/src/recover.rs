@@ -5,7 +5,8 @@
 //!        └─► log entries ─► history ─┘    └─► rebuild it if damaged ─► replay ─► export
 //! ```
 //!
-//! The result is complete only on proof: see [`lineage`] and [`quorum`].
+//! The result is reported as complete only if [`lineage`] proves that the directories hold the same
+//! history, and [`quorum`] proves that no later write was acknowledged.
 
 mod examine;
 mod history;
@@ -162,7 +163,8 @@ fn print_choice(ends: &[(&Directory, Option<LogPosition>)], recovered: &Recovere
     ));
 
     if let Some(survivor) = survivor.filter(|survivor| survivor.intact_end < recovered.end) {
-        // If its log ends with a deposed leader's entries, it lacks more than the indexes show.
+        // This is a lower bound: if the survivor's log ends with a deposed leader's entries, it
+        // lacks more entries than the indexes show.
         let lacking = entry_count(recovered.end).saturating_sub(entry_count(survivor.intact_end));
         print_line(format!(
             "WARNING: the survivor lacks at least {} of the recovered log entries, so \
@@ -235,7 +237,7 @@ fn print_result(lineage: &Lineage<'_>, history: &History<'_>, recovered: &Recove
     });
 }
 
-/// The snapshot file. It gets its name only when it is whole and durable.
+/// The snapshot file. It gets its final name only once it is complete and synced.
 struct Output {
     path: PathBuf,
     directory: PathBuf,

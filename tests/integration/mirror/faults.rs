@@ -223,7 +223,8 @@ async fn leadership_does_not_circle_while_the_source_is_slow_for_all_members() {
         let before = count_transfers();
         tokio::time::sleep(Duration::from_secs(30)).await;
 
-        // A leader may hand over before it has seen a slow response. A circle has about seven.
+        // A leader may transfer leadership before it has seen a slow response. If the members kept
+        // passing the leadership around, there would be about seven transfers.
         let transfers = count_transfers() - before;
         assert!(transfers <= 3, "{transfers} leadership transfers");
     })

@@ -201,7 +201,9 @@ fn decode_name(name: &[u8], key: &Bytes) -> Result<String, EngineError> {
         .map_err(|_| corrupt_row(key))
 }
 
-/// Omits the name: a client chose it, and the message is classified by its text, and is public.
+/// Returns the error for a corrupt row. It omits the name of the user or role, because the message
+/// is public, and because errors are classified by their text, which a client-chosen name could
+/// influence.
 fn corrupt_row(key: &Bytes) -> EngineError {
     let kind = key.split(|byte| *byte == b'/').next().unwrap_or_default();
     EngineError::Corrupt(format!("an auth row ({}) is corrupt", kind.escape_ascii()))

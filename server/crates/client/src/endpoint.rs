@@ -98,7 +98,8 @@ pub struct Endpoint {
     /// Whether the latest verification of the endpoint failed.
     pub is_suspect: AtomicBool,
     verifier: Option<Arc<dyn Verifier>>,
-    /// The channel that was verified last, and against what. Locked during a verification.
+    /// The channel that was verified last, and the cluster that it was expected to lead to. Locked
+    /// during a verification.
     verified: tokio::sync::Mutex<Option<(u64, ExpectedCluster)>>,
     received_bytes: Arc<AtomicUsize>,
     sent_bytes: Arc<AtomicUsize>,
@@ -224,7 +225,7 @@ impl Endpoint {
             ..self.target.clone()
         };
         let by_name = tokio::time::timeout(PROBE_TIMEOUT, without_tls.connect());
-        // The resolver may have failed, and not the server.
+        // Also try the last known address, in case only the DNS lookup is failing.
         let last_address = *self.target.last_address.lock();
         let by_address = async {
             let connect = TcpStream::connect(last_address?);
@@ -252,7 +253,8 @@ impl Endpoint {
     async fn verify(&self, channel: &OpenChannel, request: &Parts) -> Result<(), Status> {
         let path = request.uri.path();
         let headers = &request.headers;
-        // The verification needs the token that a login returns.
+        // A login is sent without verification, because the verification needs the token that the
+        // login returns.
         if path == rpc::AUTHENTICATE.path() {
             return Ok(());
         }
@@ -309,7 +311,8 @@ impl Endpoint {
             return Ok(());
         };
 
-        // Every response starts with a header, and this one has nothing else.
+        // Every response type starts with a header. `AuthEnableResponse` has no other field, so it
+        // can decode the header of any response.
         let response: AuthEnableResponse = decode(message.clone())?;
         match response.header.map(|header| header.cluster_id) {
             // etcd's gRPC proxy omits the ID from the watch responses that it generates.

@@ -18,9 +18,9 @@ use prost::{DecodeError, Message};
 use super::error::ImportError;
 use crate::format::BoltFile;
 
-/// The upper half of every fence's ID: "META" in ASCII. It tells a fence from an alarm that etcd
-/// raised itself, which must not prevent an import. The member list cannot tell them apart, because
-/// a restore keeps the alarms and changes the member IDs.
+/// The upper half of every fence's ID: "META" in ASCII. It distinguishes a fence from an alarm that
+/// etcd raised itself, which must not prevent an import. The member list cannot tell them apart,
+/// because a restore keeps the alarms and changes the member IDs.
 const ID_PREFIX: u64 = 0x4d45_5441;
 
 /// Returns the member ID under which a cutover raises the alarm.

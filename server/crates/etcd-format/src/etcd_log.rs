@@ -28,7 +28,7 @@ const SNAPSHOT: i64 = 5;
 const SECTOR_BYTES: usize = 512;
 /// Maximum record size, far above etcd's request limit.
 const RECORD_BYTES_MAX: u64 = 1 << 30;
-/// A record of this size may hold only the state, which etcd does not always sync.
+/// A record up to this size may be a state record, which etcd does not always sync.
 const STATE_BYTES_MAX: usize = 64;
 /// etcd preallocates this much for each file.
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -461,8 +461,9 @@ impl LogFile {
 
     /// Whether a crash explains why `record`, which has just been read, is invalid.
     ///
-    /// An unwritten sector is all zeros, but so may be a client's value. etcd ends each write of
-    /// entries with its state, and syncs. So a record after that proves that the entry was synced.
+    /// A sector that was never written is all zeros, but a client's value can be all zeros too.
+    /// etcd ends each write of entries with a state record, and then syncs. If another record
+    /// follows that state record, the entry was synced, so a crash cannot explain the damage.
     fn is_torn(&mut self, record: &[u8]) -> Result<bool, FileError> {
         if !has_zeroed_sector(record, self.offset) {
             return Ok(false);
@@ -478,7 +479,8 @@ impl LogFile {
         Ok(!is_synced?)
     }
 
-    /// Follows the lengths of the remaining records, so that no value is taken for one.
+    /// Whether a state record and at least one more record follow. Steps from record to record by
+    /// their lengths, so that bytes inside a value are never mistaken for a record.
     fn has_record_after_state(&mut self) -> Result<bool, FileError> {
         let mut is_after_state = false;
         while let Some(field) = self.read(8)? {

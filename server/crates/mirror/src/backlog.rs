@@ -135,7 +135,7 @@ impl Recorder {
         for id in &new_leases {
             granted_leases.extend(source.fetch_lease(*id).await?);
         }
-        // A lease that has expired is not known, because a client may grant its ID again.
+        // Do not remember a lease that has expired, because a client may grant its ID again.
         self.known_leases
             .extend(granted_leases.iter().map(|lease| lease.id));
 

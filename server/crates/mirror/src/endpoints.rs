@@ -20,9 +20,10 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for a member's report in the mirror status, for which clients wait 2 s.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The problem of a member that finds no server at any address of the source.
+/// The problem that a member reports if it finds no server at any address of the source.
 const SILENT: &str = "no endpoint responds";
-/// Starts the problem of a member whose endpoints have all been restored or compacted.
+/// The prefix of the problem that a member reports if its endpoints have all been restored or
+/// compacted.
 const HISTORY_LOST: &str = "no endpoint continues the mirrored history: ";
 
 /// A member, and the problem with its endpoints, if any.
@@ -41,7 +42,8 @@ impl Mirror {
 
             let check = async {
                 let check = self.source.check_endpoints(verify_again).await;
-                // Do this first, so that a member without a problem knows the source's members.
+                // Update the source's client URLs before reporting, so that a member that reports
+                // no problem already knows them.
                 if check.has_usable_endpoint
                     && let Err(error) = self.source.update_advertised_urls().await
                 {
@@ -99,7 +101,7 @@ impl Mirror {
     }
 
     /// Returns the reason if all running members find that none of their endpoints continues the
-    /// history. Anything less may be a mistake in one member's flags.
+    /// history. If only some members find that, the cause may be a mistake in their flags.
     pub(crate) async fn lost_history(&self) -> Option<String> {
         let reports = self.reports(REPORT_TIMEOUT).await.into_iter();
         let reasons =
@@ -117,7 +119,8 @@ impl Mirror {
             .collect()
     }
 
-    /// The problems that members have with their endpoints, unless they end shortly.
+    /// Returns the problems that members still have with their endpoints after
+    /// [`RECOVERY_TIMEOUT`].
     pub(crate) async fn lasting_endpoint_problems(&self) -> Vec<String> {
         describe_problems(self.wait_for_reports(None, RECOVERY_TIMEOUT).await).collect()
     }
@@ -130,7 +133,8 @@ impl Mirror {
             return responding;
         }
 
-        // The fault may be in this member's network or flags.
+        // Ask the other members too, because this member's network or flags may be the reason why
+        // it gets no response.
         let reports = self.wait_for_reports(Some(SILENT), SILENCE_TIMEOUT).await;
         let describe = |(member, problem): Report| match problem {
             None => format!("member {member:x} reaches it"),

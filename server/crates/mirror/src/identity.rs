@@ -85,7 +85,8 @@ impl SourceIdentity {
             return verify_history(&connection, &keyspace).await;
         }
 
-        // Only before a rollback: a source at another site may have the same member ids.
+        // Check that the endpoint is not one of this cluster's own members. This is only done
+        // before a rollback, because a source at another site may have the same member ids.
         let members = keyspace.replication().status();
         let member = MemberId(header.member_id);
         let is_member = members.voters.contains(&member) || members.learners.contains(&member);
@@ -109,8 +110,9 @@ impl Verifier for SourceIdentity {
             });
         }
 
-        // Without a source, a read may find out which cluster the endpoints lead to. A write was
-        // forwarded just before the cutover, and may only go to the former source.
+        // This cluster is not mirroring. A read may go to any cluster, to find out where the
+        // endpoints lead. A write can only be one that was forwarded just before the cutover, so it
+        // must go to the former source.
         let former_id = if is_idempotent {
             None
         } else {
@@ -141,7 +143,8 @@ async fn verify_history(
     let cannot_verify =
         |error: RequestError| Status::unavailable(format!("cannot verify {endpoint}: {error}"));
     if !connection.is_repeated {
-        // An old backup of the source has all the changes of a member that is far behind.
+        // Catch up first. If this member is far behind, even an old backup of the source has all
+        // its changes, and would pass the check.
         let caught_up = keyspace.replication().catch_up_with_leader().await;
         caught_up.map_err(|error| cannot_verify(error.into()))?;
     }

@@ -47,7 +47,8 @@ const QUEUED_RESPONSES_MAX: usize = 64;
 const BATCH_BYTES: usize = 1 << 20;
 /// How often the source's identity, compact revision and auth revision are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A leader hands over only if the source takes this many times longer to respond than last time.
+/// The leader transfers leadership only if the source fails to respond within this multiple of its
+/// last response time.
 const SOURCE_LATENCY_FACTOR: u32 = 4;
 /// Leases are synced from the source once in this many poll intervals.
 const LEASE_SYNC_TICKS: u32 = 10;
@@ -196,7 +197,8 @@ impl Mirror {
             let candidate = *candidates.borrow_and_update();
 
             // The source may be slow for all members. With a fixed timeout, each leader would then
-            // hand over before it has mirrored anything, and the mirror would never catch up.
+            // transfer leadership before it has mirrored anything, and the mirror would never catch
+            // up.
             let latency = *self.source_latency.lock();
             let check_timeout = POLL_INTERVAL.max(latency * SOURCE_LATENCY_FACTOR);
             if let Ok(Ok(_)) = tokio::time::timeout(check_timeout, self.check_source()).await {
@@ -371,7 +373,8 @@ impl Mirror {
             return Ok(None);
         }
 
-        // A cutover's alarm has the id of the cutover. etcd's own have a member's id, or 0.
+        // The member id in a cutover's alarm is the id of that cutover. The alarms that etcd raises
+        // itself have the id of a member, or 0.
         let alarms = self
             .call_alarm(AlarmAction::Get, 0, AlarmType::Corrupt)
             .await?

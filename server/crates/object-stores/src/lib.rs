@@ -115,8 +115,8 @@ impl<'a> Location<'a> {
         self.credentials.iter().any(|(name, _)| keys.contains(name))
     }
 
-    /// The variables that start with `prefix`, and then the credentials, as far as the provider
-    /// with the configuration keys `K` knows them.
+    /// Returns the environment variables that start with `prefix`, followed by the credentials.
+    /// Skips the names that are not among the provider's configuration keys `K`.
     fn variables<K: FromStr>(&self, prefix: &str) -> anyhow::Result<Vec<(K, String)>> {
         let environment = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))

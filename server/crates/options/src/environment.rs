@@ -44,7 +44,8 @@ pub fn apply(
                 };
                 match result {
                     Ok(()) => {}
-                    // etcd 3.7 does not know these variables, so they cannot keep it from starting.
+                    // etcd 3.7 ignores these variables, so an invalid value must not prevent
+                    // startup.
                     Err(error) if variable.starts_with("ETCD_EXPERIMENTAL_") => {
                         notices.push(
                             Notice::warn("ignoring an obsolete environment variable")

@@ -131,7 +131,8 @@ fn apply(
         }
     };
 
-    // etcd 3.7 reads neither the `experimental-` keys nor some of those that have no effect here.
+    // etcd 3.7 ignores the `experimental-` keys, and some of the keys that have no effect here. An
+    // invalid value for one of them must therefore not prevent startup.
     let is_dispensable = path.to_ascii_lowercase().starts_with("experimental-")
         || matches!(key, Some(SettingKey::Option(option)) if matches!(option.status, Status::Ignored(_)));
     match result {

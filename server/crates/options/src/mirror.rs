@@ -48,8 +48,10 @@ pub(super) fn check_anonymous_access(
         return Ok(());
     }
 
-    // A peer bypasses users and roles. A client does not: this member enforces those of the source,
-    // so only a certificate can open more to a client than the source would.
+    // Peer URLs are always checked, because peer requests bypass users and roles. For clients, this
+    // member enforces the source's users and roles. Client URLs are therefore a risk only with
+    // `--mirror-cert`, which would let in clients that the source rejects for lack of a
+    // certificate.
     let client = tls::client_settings(options);
     let peer = tls::peer_settings(options);
     let mut listeners = Vec::new();

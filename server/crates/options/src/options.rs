@@ -75,8 +75,8 @@ pub enum Status {
     Supported,
     /// Accepted but has no effect, for the given reason.
     Ignored(&'static str),
-    /// A way to bootstrap that is missing. A member that would depend on it refuses to start, and
-    /// any other ignores the option with a warning.
+    /// The option selects a bootstrap method that MetaStore lacks. A member that needs it to
+    /// bootstrap refuses to start. Any other member ignores the option with a warning.
     Unsupported(&'static str),
 }
 

@@ -156,8 +156,8 @@ impl Config {
             .find(|address| !address.is_loopback() && !address.is_unspecified())
     }
 
-    /// Warns if `--log-level` has turned off the default audit log. That level does not hide this
-    /// warning.
+    /// Warns if `--log-level` has turned off the default audit log. The warning is logged at any
+    /// `--log-level`.
     pub fn warn_if_audit_log_is_silenced(&self) {
         use metastore_telemetry::log;
         if self.audit_level.is_none() && !self.is_set("audit-level") {

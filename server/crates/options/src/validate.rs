@@ -70,7 +70,8 @@ pub(super) fn check(
     }
 
     let log = check_log(&options)?;
-    // Audit lines have the level `info`. Only those that were asked for override the log level.
+    // Audit lines have the level `info`. A higher `--log-level` turns them off, unless
+    // `--audit-level` is set explicitly.
     if log.threshold > Level::Info && !settings.is_set("audit-level") {
         options.audit_level = None;
     }
@@ -162,7 +163,7 @@ fn check_rotation(
         .iter()
         .filter(|output| matches!(output, LogOutput::File(_)))
         .count();
-    // etcd's `setupLogRotation` takes the journal for a file, and then rotates nothing.
+    // etcd's `setupLogRotation` treats `systemd/journal` as a file name, and then rotates nothing.
     if options.log_outputs == ["systemd/journal"] {
         return Ok(None);
     }
@@ -331,8 +332,8 @@ fn check_timeouts(options: &Options) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// A larger request would not fit into a message between members. Manifests set such a value to
-/// mean "no limit".
+/// Lowers `--max-request-bytes` to the largest size that fits into a message between members. A
+/// higher value is not an error, because manifests use one to mean "no limit".
 fn limit_request_size(options: &mut Options, notices: &mut Vec<Notice>) {
     if options.max_request_bytes > COMMAND_BYTES_MAX {
         notices.push(
@@ -458,7 +459,8 @@ fn report_options_without_effect(
     settings: &Settings,
     notices: &mut Vec<Notice>,
 ) {
-    // `Config::initial_cluster` refuses to bootstrap without them.
+    // A warning is enough here. `Config::initial_cluster` fails if the member needs one of these
+    // options to bootstrap.
     for (name, missing) in settings.unsupported() {
         notices.push(Notice::warn(format!(
             "ignoring --{name}: {missing} is not supported"

@@ -145,43 +145,44 @@ impl Recorder<'_> {
             let mut is_flush_due = false;
             let file = self.file.get_or_insert_default();
             tokio::select! {
-                            events = watch.next() => {
-                                let events = events?;
-                                self.bytes += events.iter().map(Message::encoded_len).sum::<usize>();
-                                until_ms = later_valid_time(now_ms(), later_valid_time(until_ms, file.complete_ms));
-                                match file.changes.last_mut().filter(|last| last.until_ms == until_ms) {
-                                    Some(last) => last.events.extend(events),
-                                    None => file.changes.push(Changes { after_ms: file.complete_ms, until_ms, events }),
-                                }
-                                idle_ticks = 0;
-                                self.idle_timeout = IDLE_TIMEOUT;
-                            }
-                            Some((requested_ms, header, not_fenced)) = polls.next() => {
-                                let header = header?;
-                                ensure!(
-                                    header.cluster_id == start.cluster_id && header.revision >= polled_revision,
-                                    "the endpoints now point to another cluster"
-                                );
-                                polled_revision = header.revision;
-                                // The watch goes on, to record the last changes before the alarm.
-                                if not_fenced.is_ok() && pending_polls.len() < POLLS_MAX {
-                                    pending_polls.push_back((requested_ms, header.revision, Instant::now()));
-                                }
-                                let pending = pending_polls.front().filter(|(_, revision, _)| *revision > file.last_revision());
-                                if pending.is_some_and(|(.., since)| watch.received_at().max(*since).elapsed() > self.idle_timeout) {
-                                    self.idle_timeout *= 2;
-                                    anyhow::bail!("the member has not sent revision {}", file.last_revision() + 1);
-                                }
-                                self.archiver.report(WATCH_TASK, not_fenced.as_ref().err());
-                            }
-                            _ = ticks.tick() => {
-                                // An empty file records that nothing changed up to its timestamp. The first one
-                                // is written when the cluster becomes idle, and another one every
-                                // `HEARTBEAT_INTERVALS` ticks.
-                                is_flush_due = self.bytes > 0 || idle_ticks % HEARTBEAT_INTERVALS == 1;
-                                idle_ticks += 1;
-                            }
-                        }
+                events = watch.next() => {
+                    let events = events?;
+                    self.bytes += events.iter().map(Message::encoded_len).sum::<usize>();
+                    until_ms = later_valid_time(now_ms(), later_valid_time(until_ms, file.complete_ms));
+                    match file.changes.last_mut().filter(|last| last.until_ms == until_ms) {
+                        Some(last) => last.events.extend(events),
+                        None => file.changes.push(Changes { after_ms: file.complete_ms, until_ms, events }),
+                    }
+                    idle_ticks = 0;
+                    self.idle_timeout = IDLE_TIMEOUT;
+                }
+                Some((requested_ms, header, not_fenced)) = polls.next() => {
+                    let header = header?;
+                    ensure!(
+                        header.cluster_id == start.cluster_id && header.revision >= polled_revision,
+                        "the endpoints now point to another cluster"
+                    );
+                    polled_revision = header.revision;
+                    // If the cluster is fenced, the watch keeps running, to record the
+                    // last changes before the alarm.
+                    if not_fenced.is_ok() && pending_polls.len() < POLLS_MAX {
+                        pending_polls.push_back((requested_ms, header.revision, Instant::now()));
+                    }
+                    let pending = pending_polls.front().filter(|(_, revision, _)| *revision > file.last_revision());
+                    if pending.is_some_and(|(.., since)| watch.received_at().max(*since).elapsed() > self.idle_timeout) {
+                        self.idle_timeout *= 2;
+                        anyhow::bail!("the member has not sent revision {}", file.last_revision() + 1);
+                    }
+                    self.archiver.report(WATCH_TASK, not_fenced.as_ref().err());
+                }
+                _ = ticks.tick() => {
+                    // An empty file records that nothing changed up to its timestamp. The first one
+                    // is written when the cluster becomes idle, and another one every
+                    // `HEARTBEAT_INTERVALS` ticks.
+                    is_flush_due = self.bytes > 0 || idle_ticks % HEARTBEAT_INTERVALS == 1;
+                    idle_ticks += 1;
+                }
+            }
             while let Some(&(requested_ms, revision, _)) = pending_polls.front()
                 && revision <= file.last_revision()
             {

@@ -69,7 +69,8 @@ impl Archiver {
     /// Fails if the cluster has a `CORRUPT` alarm, with which a live migration fences its source.
     /// Such a cluster still serves reads and looks idle, while the changes happen elsewhere.
     pub async fn check_not_fenced(&self) -> anyhow::Result<()> {
-        // Unlike a list of the alarms, the status costs etcd no log entry.
+        // Read the status instead of listing the alarms, which would add an entry to etcd's Raft
+        // log.
         let status: StatusResponse = self
             .cluster
             .call(&rpc::STATUS, &StatusRequest::default())

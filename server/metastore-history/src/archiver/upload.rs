@@ -272,7 +272,8 @@ impl<'a> Uploader<'a> {
         }
     }
 
-    /// Starts the timeline after `number` at the base of `file`, unless another archiver is first.
+    /// Starts the timeline after `number` at the base of `file`, unless another archiver has
+    /// already started it.
     async fn start_timeline(
         &mut self,
         number: u32,

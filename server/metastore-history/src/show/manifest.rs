@@ -6,7 +6,7 @@ use crate::kubernetes::{
     CLAIMS, CRDS, NAMESPACES, NODES, Object, SERVICES, SNAPSHOT_CONTENTS, items,
 };
 
-/// Annotations that describe the life of the old object.
+/// Annotations that hold runtime state of the old object.
 const RUNTIME_ANNOTATIONS: [&str; 15] = [
     "batch.kubernetes.io/job-tracking",
     "control-plane.alpha.kubernetes.io/leader",
@@ -33,7 +33,8 @@ const JOB_UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/contro
 /// needs care.
 pub fn clean(object: &Object, manifest: &mut Value) -> Option<&'static str> {
     remove(manifest, "", &["status"]);
-    // All owner references go: with a stale one, the garbage collector deletes the object at once.
+    // Remove all owner references: if one is stale, the garbage collector deletes the object at
+    // once.
     if let Some(metadata) = fields(manifest, "/metadata") {
         metadata
             .retain(|name, _| ["name", "namespace", "labels", "annotations"].contains(&&name[..]));
@@ -67,7 +68,8 @@ pub fn clean(object: &Object, manifest: &mut Value) -> Option<&'static str> {
             }
         }
         SNAPSHOT_CONTENTS => {
-            // With `Delete`, a reference to a VolumeSnapshot that is gone deletes the snapshot.
+            // Set the policy to `Retain`. With `Delete`, a reference to a VolumeSnapshot that no
+            // longer exists would cause the snapshot to be deleted.
             remove(
                 manifest,
                 "/spec/volumeSnapshotRef",
@@ -177,7 +179,7 @@ fn convert_crd(manifest: &mut Value) -> Option<()> {
         conversion.insert("webhook".into(), webhook);
     }
 
-    // `v1beta1` stores once what all versions have in common.
+    // In `v1beta1`, the fields that all versions have in common are stored only once.
     let common = [
         ("schema", "validation"),
         ("subresources", "subresources"),

@@ -75,7 +75,8 @@ impl<'a> LiveVolumes<'a> {
             .values()
             .filter_map(|pair| self.registry.object(pair));
         for volume in objects {
-            // Such a PV only waits for its provisioner, which the manifests may bring back.
+            // A released PV that is not retained is deleted as soon as its provisioner runs, and
+            // the manifests may bring that provisioner back.
             let json = volume.json();
             let is_released =
                 json["status"]["phase"] == "Released" || json["status"]["phase"] == "Failed";

@@ -112,7 +112,8 @@ async fn status(context: Context) -> Result<(), Failure> {
         Err(_) => {
             let mut response = read_status(context.client().await?).await?;
             response.blockers.insert(0, NO_LEADER.to_owned());
-            // This member may have missed a cutover. Whoever trusts it would unfence the source.
+            // This member may have missed a cutover. Do not report "mirroring": an administrator
+            // who relied on that might disarm the alarm that blocks writes to the source.
             if response.stage == mirror_stage::MIRRORING {
                 response.stage = "unknown (this member has seen no cutover)".to_owned();
             }

@@ -361,7 +361,8 @@ impl Directory {
             .as_ref()
             .err()
             .map(|error| explain(error, &path, None));
-        // Either of two rows that disagree may be the wrong one, so a rebuild does not settle it.
+        // If two rows disagree, either of them may be the wrong one. So the copy remains suspect
+        // even after a rebuild.
         let inconsistency = verified
             .is_ok()
             .then(|| find_inconsistency(&path))

@@ -72,7 +72,8 @@ impl<'a> History<'a> {
                 return Err(diverged(first, second, *earlier));
             }
         }
-        // A later leader would have every committed entry.
+        // A later leader has every committed entry. So an entry from a later term that conflicts
+        // with a committed one shows that the histories have diverged.
         if let Some((committed, path)) = commits.last() {
             let is_rival = |entry: &&SalvagedEntry| {
                 let position = entry.position;

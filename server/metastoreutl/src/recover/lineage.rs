@@ -1,7 +1,7 @@
 //! Proves that the directories hold the same history.
 //!
-//! Their cluster ID does not: it survives a restore. Nor does the absence of a contradiction, since
-//! two logs need not overlap.
+//! An equal cluster ID is no proof, because the ID survives a restore. The absence of a
+//! contradiction is no proof either, because two logs need not overlap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,8 @@ pub(super) fn check(directories: &[Directory]) -> Result<Lineage<'_>, Failure> {
         proven.push(unproven.remove(number));
     }
 
-    // An empty directory adds no data. Only if it has lost its log does it tell us something.
+    // An empty directory adds no data, so it raises no doubt. It is kept only if it has lost its
+    // log, because that shows that its member may have acknowledged later entries.
     let empty = unproven.extract_if(.., |directory| directory.newest().is_none());
     proven.extend(empty.filter(|directory| !directory.has_intact_end));
 

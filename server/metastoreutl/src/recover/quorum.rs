@@ -1,16 +1,16 @@
 //! Proves that no write was acknowledged after the newest entry of the directories.
 //!
-//! A quorum stores every acknowledged write. So none is missing if the voters whose newest entries
-//! are known form a quorum themselves. Half of the voters are not enough: the other half can remove
-//! one of them, and is then a quorum.
+//! A quorum stores every acknowledged write. So no write is missing if the voters whose newest
+//! entries are known form a quorum themselves. Exactly half of the voters is not enough: the other
+//! half may have removed one of them from the cluster, and would then form a quorum on its own.
 
 use std::collections::BTreeSet;
 
 use super::examine::{Directory, describe};
 use super::history::History;
 
-/// Why a later write may have been acknowledged. `voter_sets` are the last committed set of voters,
-/// and all later ones.
+/// Returns why a later write may have been acknowledged, or `None` if that is ruled out.
+/// `voter_sets` are the last committed set of voters, and all later ones.
 pub(super) fn doubt(
     directories: &[&Directory],
     history: &History<'_>,
@@ -21,7 +21,8 @@ pub(super) fn doubt(
     }
     let of_member = |id: u64| directories.iter().filter(move |it| it.member_id.0 == id);
 
-    // A member saves its own vote before it asks for those of the others.
+    // A candidate saves its own vote before it requests votes. So if another directory has a vote
+    // for a member in a later term than the member's own directory, that directory is an old copy.
     let own_term = |id: u64| of_member(id).filter_map(|it| Some(it.vote()?.term)).max();
     let has_campaigned_later = |id: &u64| {
         let mut votes = directories.iter().filter_map(|directory| directory.vote());
@@ -30,7 +31,8 @@ pub(super) fn doubt(
 
     let members = directories.iter().map(|directory| directory.member_id.0);
     let (outdated, known): (BTreeSet<u64>, BTreeSet<u64>) = members
-        // An intact copy says nothing about a later directory whose end is lost.
+        // All directories of a member must have an intact end, because an intact older copy does
+        // not show what a newer directory has lost.
         .filter(|id| of_member(*id).all(|directory| directory.has_intact_end))
         .partition(has_campaigned_later);
 
@@ -50,7 +52,8 @@ pub(super) fn doubt(
         }
     }
 
-    // The others are then likely to be copies too, which nothing would show.
+    // If one directory is an old copy, the others are likely to be old copies too, and that could
+    // not be detected.
     if let Some(id) = outdated.iter().find(|id| own_term(**id).is_some()) {
         return Some(format!(
             "the directory of member {id:x} is an old copy, since that member has campaigned in \

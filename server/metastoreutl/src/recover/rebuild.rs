@@ -1,8 +1,10 @@
 //! Copies what is readable from a damaged store into an empty one.
 //!
-//! All indexes are derived from the history again, so their damage costs nothing. A revision is the
-//! same record on every member, so the other copies fill in unreadable ones. If gaps remain, only the current value of each key is kept. A key is never set back to an older value
-//! without a warning. A record that is wrong in spite of its checksum is copied like any other.
+//! All indexes are rebuilt from the history, so a damaged index loses no data. A revision has the
+//! same record on every member, so unreadable records are taken from other copies of the store, the
+//! *donors*. If gaps remain, only the current value of each key is kept. A key is never rolled back
+//! to an older value without a warning. A record that is wrong in spite of its checksum is copied
+//! like any other.
 
 use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,7 +91,8 @@ impl Sources<'_, '_> {
         })
     }
 
-    /// Reads a table that changes without a revision, so only a copy at the same position will do.
+    /// Reads a table, and returns whether it is complete. These tables change without a new
+    /// revision, so a donor can only be used if it is at the same log position.
     fn read_table<T>(
         &self,
         read: impl Fn(&dyn Engine, &mut Vec<T>) -> Result<(), EngineError>,
@@ -124,7 +127,7 @@ impl Sources<'_, '_> {
     }
 
     /// Like [`Self::find_map`], with the sources that have the records from `from` on. `read` also
-    /// gets the last of these.
+    /// gets the last revision for which its source has them.
     fn find_records<T>(
         &self,
         from: Revision,
