@@ -60,7 +60,7 @@ pub async fn while_writing<T>(member: &Member, work: impl Future<Output = T>) ->
     work.await
 }
 
-pub async fn wait_until_withdrawn(member: &Member, expected: bool) {
+pub async fn wait_until_stalled(member: &Member, expected: bool) {
     eventually("the member has decided", TIMEOUT, || async {
         let gauge = member.metric_where(SLOW_MEMBER, |labels| labels["reason"] == "storage");
         ensure((gauge == 1.0) == expected, gauge)
@@ -107,7 +107,7 @@ async fn a_member_with_a_frozen_disk_lets_its_clients_go_and_returns() {
 
         let disk = freeze_disk(frozen);
         while_writing(healthy, async {
-            wait_until_withdrawn(frozen, true).await;
+            wait_until_stalled(frozen, true).await;
             assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
             wait_for_log(frozen, &["cannot serve", "waiting for its storage"]).await;
 
@@ -134,7 +134,7 @@ async fn a_member_with_a_frozen_disk_lets_its_clients_go_and_returns() {
         .await;
 
         drop(disk);
-        wait_until_withdrawn(frozen, false).await;
+        wait_until_stalled(frozen, false).await;
         frozen.wait_until_serving().await;
         let client = frozen.client();
         let mut watch = start_watch(&client, watch_request()).await;
@@ -172,7 +172,7 @@ impl KeepAlive {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn a_withdrawn_member_renews_leases_while_it_reaches_the_leader() {
+async fn a_stalled_member_renews_leases_while_it_reaches_the_leader() {
     if !can_freeze_disks() {
         return;
     }

@@ -104,6 +104,7 @@ impl Member {
             "disk_free_bytes": disk.map(|disk| disk.free),
             "disk_size_bytes": disk.map(|disk| disk.total),
             "storage_problem": self.health.problem(),
+            // These two keys are fixed, because members and the web UI exchange them.
             "slowness": *self.peer_delay.lock(),
             "withdrawal": self.storage_stall_reason(),
             // 0 except on the leader.

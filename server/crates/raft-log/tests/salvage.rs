@@ -1,4 +1,5 @@
-//! A salvaged log never vouches for an end that it has lost, and takes no value for a record.
+//! A salvaged log never reports its end as intact if that end was lost, and never mistakes a
+//! client's value for a record.
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
 use std::fs;

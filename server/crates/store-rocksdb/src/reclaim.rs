@@ -639,7 +639,8 @@ mod tests {
         );
     }
 
-    /// A reclaimer whose thread has stopped, because that would see the real disk.
+    /// A reclaimer whose thread has been stopped, because the thread would use the free space of
+    /// the real disk.
     fn without_thread(db: Arc<DB>, directory: &Path) -> Reclaimer {
         let mut reclaimer = Reclaimer::start(db, directory, 1 << 20).unwrap();
         reclaimer.state.closed.store(true, Ordering::Relaxed);

@@ -147,7 +147,8 @@ async fn a_removed_learner_is_notified() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
     cluster.start(2);
     cluster.change(1, AddLearner(MemberId(2))).await.unwrap();
-    // It asks the members that its log names, and a heartbeat may arrive before the log does.
+    // A learner finds out that it was removed by pinging the members in its log. A heartbeat may
+    // arrive before the log does, so wait for the log.
     wait_until("the learner has the membership", || {
         cluster
             .consensus(2)

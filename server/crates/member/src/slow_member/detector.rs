@@ -259,7 +259,7 @@ mod tests {
         now.peers.get_mut(&MemberId(id)).unwrap()
     }
 
-    /// Sets the present and the shortest round trip of the links that `select(from, to)`.
+    /// Sets the current and the shortest round trip of the links where `select(from, to)` holds.
     fn set_links(now: &mut Observation, select: fn(u64, u64) -> bool, time: u64, shortest: u64) {
         for (from, peer) in &mut now.peers {
             for link in peer.links.iter_mut().filter(|it| select(from.0, it.to)) {

@@ -3,8 +3,8 @@
 //! serving clients until the stall ends, and they connect to other members.
 //!
 //! Each observation with evidence of a stall adds its duration to a score. Each observation without
-//! evidence subtracts a quarter of its duration, so that a disk that stalls again and again does not
-//! make the clients move back and forth.
+//! evidence subtracts a quarter of its duration, so that a disk that stalls again and again does
+//! not make the clients move back and forth.
 //!
 //! ```text
 //!            score reaches the limit
@@ -61,7 +61,7 @@ pub(super) struct StorageStallDetector {
     recent_delays: VecDeque<Duration>,
     /// The time since the storage was last slow, or a snapshot was last being received.
     catching_up_for: Duration,
-    /// For how long this member has had a leader, has been up to date, and has had no storage delay.
+    /// For how long this member has had a leader, been up to date, and had no storage delay.
     healthy_for: Duration,
 }
 
