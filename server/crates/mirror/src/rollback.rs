@@ -440,7 +440,7 @@ impl<'a> Replay<'a> {
     async fn finish(&mut self, cutover_id: u64) -> Result<i64, IngestError> {
         while self.replay_batch().await? > 0 {}
 
-        self.report("handing over");
+        self.report("making the new etcd authoritative");
         self.copy_leases().await?;
         self.copy_compaction(false).await?;
         self.check_auth().await?;
