@@ -148,8 +148,9 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     let store = open_store(&settings.store)?;
     let file = settings.scratch_directory.join("snapshot.db");
 
-    // A compaction or a write just after a snapshot has begun can make the hashes incomparable. The
-    // last complete snapshot is kept in any case, and its verification says what is wrong with it.
+    // A compaction or a write just after a snapshot has begun can make the hashes incomparable. If
+    // no attempt yields matching hashes, the last complete snapshot is uploaded anyway, and its
+    // verification reports the problem.
     let mut created_at = Timestamp::now();
     let (mut snapshot, mut live) = take_snapshot(settings, &file).await?;
     for _ in 1..SNAPSHOT_ATTEMPTS {
@@ -248,7 +249,8 @@ async fn live_hash(settings: &AgentSettings, snapshot: KvHash) -> anyhow::Result
     let client = connect(settings).await?;
 
     // For the revision of a compaction, a member returns the hash from before that compaction, as
-    // etcd does. Only the hash of the current revision, 0, is always computed afresh.
+    // etcd does. Only a request for revision 0, which means the current revision, always computes a
+    // new hash.
     let is_compacted = snapshot.revision == snapshot.compact_revision;
     let revision = if is_compacted { 0 } else { snapshot.revision };
     let live = client.hash_kv(revision).await?;
@@ -401,7 +403,8 @@ async fn test_restore(settings: &AgentSettings) -> anyhow::Result<VerifyReport> 
 async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
     let report = test_restore(settings).await?;
 
-    // The credentials may not allow overwriting. Then only the object shows the verification.
+    // The store's credentials may not allow overwriting the manifest. In that case, only the status
+    // of the MetaStoreBackup records the verification.
     if report.is_compared
         && let Err(error) = mark_verified(settings).await
     {

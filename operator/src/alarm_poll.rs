@@ -26,7 +26,7 @@ pub(crate) struct AlarmPolls {
 impl AlarmPolls {
     /// Returns the stream of the clusters that need a reconciliation.
     pub(crate) fn subscribe(&self, namespace: Option<&str>) -> Receiver<ClusterName> {
-        // Each sender has a slot of its own.
+        // A capacity of 0 is enough, because the channel adds one slot for each sender.
         let (sender, receiver) = channel(0);
         self.controllers
             .lock()

@@ -372,7 +372,7 @@ fn build_job(
         Some(cluster) => cluster.builder_input(context, namespace).job_pod_settings(),
         None => observed.status.pods.clone().unwrap_or_default(),
     };
-    // A check reads no data, and needs no volume of that size.
+    // A check does not download the artifact, so it needs no large scratch volume.
     if purpose == JobPurpose::Check {
         pods.scratch = None;
     }

@@ -1,7 +1,7 @@
 //! Caches of the objects that reconciliations read, kept up to date by watches.
 //!
-//! They wake the controllers, and respond to the reads of a cached pass. Secrets are
-//! not cached, because the operator may not list them.
+//! They trigger reconciliations, and serve the reads of a [cached pass](crate::cached_pass).
+//! Secrets are not cached, because the operator has no permission to list them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,8 @@ use parking_lot::{Mutex, RwLock};
 use crate::kubernetes::{child_watch_config, error_delay};
 use crate::telemetry::{Telemetry, Watch};
 
-/// Objects for each page of a list. A decoded page takes about ten times the memory of its JSON.
+/// Number of objects per page of a list. A decoded page takes about ten times the memory of its
+/// JSON.
 const PAGE_SIZE: u32 = 50;
 /// A watch that fails after this long does not continue a streak of failures.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
@@ -79,9 +80,9 @@ fn kinds() -> Vec<(ApiResource, Option<IsInstalled>)> {
 pub(crate) struct Cached {
     pub(crate) namespace: String,
     pub(crate) labels: StringMap,
-    /// The cluster that the object is, refers to, or was created for.
+    /// The name of the cluster that the object belongs to. For a MetaStoreCluster, its own name.
     pub(crate) cluster: Option<String>,
-    /// Takes far less memory than the decoded object.
+    /// The object as JSON, which takes far less memory than the decoded object.
     json: String,
 }
 
@@ -138,8 +139,9 @@ impl Caches {
         }
     }
 
-    /// Returns a stream of what `select` makes of each object that changes in a namespace, or in
-    /// any. By then, the cache has the change.
+    /// Calls `select` for each object that changes in `namespace` (or in any namespace, if that is
+    /// `None`), and returns a stream of the results. When an item is received, the cache already
+    /// contains the change.
     pub(crate) fn subscribe<T: Send + 'static>(
         &self,
         namespace: Option<&str>,
@@ -168,9 +170,10 @@ impl Caches {
     /// Responds to a GET request, as the API server would. Returns `None` if no cache that is in
     /// sync covers the request.
     ///
-    /// There are two differences. An object of a foreign kind is not found unless the operator
-    /// manages it. And a list omits the objects of clusters other than `cluster`, which would make
-    /// the cost of a namespace quadratic.
+    /// The response differs from the API server's in two ways. An object outside the `metastore.io`
+    /// group is only found if the operator manages it. And a list omits the objects of clusters
+    /// other than `cluster`. Otherwise, the cost of reconciling a namespace would be quadratic in
+    /// its number of clusters.
     pub fn respond(&self, uri: &Uri, cluster: &str) -> Option<(StatusCode, String)> {
         let (api, path) = uri.path().split_once("/namespaces/")?;
         let api = api.strip_prefix("/apis/").or(api.strip_prefix("/api/"))?;
@@ -239,7 +242,8 @@ fn required_labels(uri: &Uri) -> Option<StringMap> {
 }
 
 impl Cache {
-    /// Of foreign kinds, the cache has only the objects that the operator manages.
+    /// Whether the cache holds all objects of its kind. For kinds outside the `metastore.io` group,
+    /// it holds only the objects that the operator manages.
     fn has_all_objects(&self) -> bool {
         self.resource.group == MetaStoreCluster::group(&())
     }
@@ -262,7 +266,8 @@ impl Cache {
             let started = Instant::now();
             let result = self.watch(caches, client, health).await;
 
-            // A watcher would resume by itself, but would not say when it has caught up.
+            // Drop the cache, and list again. kube's watcher could resume after an error, but it
+            // does not report when it has caught up, so the cache could be stale unnoticed.
             let lost = self.objects.write().take();
             for object in lost.iter().flat_map(Objects::values) {
                 caches.notify(object);
@@ -305,7 +310,8 @@ impl Cache {
         let mut events = watcher::watcher(api, config.page_size(PAGE_SIZE)).boxed();
         let mut listed = Objects::new();
         while let Some(event) = events.next().await.transpose()? {
-            // Subscribers cannot read the cache before it has the change.
+            // Hold the lock while notifying, so that no subscriber reads the cache before it
+            // contains the change.
             let mut objects = self.objects.write();
             match event {
                 Event::Init => *objects = None,

@@ -1,9 +1,17 @@
-//! Cached passes, which find out from the caches that a reconciliation has nothing to do.
+//! Cached passes, which make the reconciliation of an idle cluster cheap.
 //!
-//! A cached pass is the ordinary reconciliation with other clients. They read from the
-//! [caches](crate::cache), and cannot write: the first attempt cancels the cached pass, and the
-//! reconciliation starts again with live reads. So no action rests on a cache, whatever code takes
-//! it. See docs/decisions/2027-01-01-cached-passes.md.
+//! Reading every object from the API server in every reconciliation is expensive with many
+//! clusters. But a stale cache must never cause an action, such as the removal of a member. So the
+//! operator uses its caches only to find out that there is nothing to do.
+//!
+//! A cached pass runs the ordinary reconciliation code with special clients, which read from the
+//! [caches](crate::cache) and cannot write. The first attempt to write cancels the cached pass, and
+//! the reconciliation starts again with live reads. For example, if the cache shows that a Service
+//! has drifted, the operator reads the Service from the API server before it repairs anything.
+//! Because the clients enforce this, new code needs no special care. The only exception is an
+//! update of the counters in the status: see `write_cluster_status`.
+//!
+//! See docs/decisions/2027-01-01-cached-passes.md.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

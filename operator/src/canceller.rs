@@ -1,4 +1,4 @@
-//! The signal with which a client ends a cached pass.
+//! The signal that cancels a cached pass when one of its clients tries to write.
 
 use std::sync::Arc;
 

@@ -278,10 +278,12 @@ pub(crate) struct IssuedCertificate {
 }
 
 impl IssuedCertificate {
-    /// Whether its holder could pass for a member of `cluster`, towards clients or peers.
+    /// Whether the holder of this certificate could impersonate a member of `cluster` to clients or
+    /// peers.
     pub(crate) fn names_a_member(&self, cluster: &Cluster<'_>) -> bool {
         let mut own = server_alt_names(cluster);
-        // Many client certificates have this name, and it leads to no other Pod.
+        // Ignore `localhost`: many client certificates have this name, and it cannot be used to
+        // impersonate another Pod.
         own.retain(|name| name != "localhost");
         let wildcards: Vec<_> = (own.iter())
             .filter_map(|name| Some(format!("*.{}", name.split_once('.')?.1)))
@@ -425,7 +427,8 @@ async fn reconcile_ca(
 /// The keys and values of a TLS Secret.
 type TlsEntries = [(&'static str, String); 3];
 
-/// Issues a certificate. While the CA cannot sign, an existing one only gets the new trust bundle.
+/// Issues a certificate. While the operator lacks the current CA's key, an existing certificate is
+/// kept, and only its trust bundle is updated.
 fn issue(
     cluster: &Cluster<'_>,
     leaf: &LeafCertificate,
@@ -475,8 +478,10 @@ pub(crate) async fn issue_for_user(
     let leaves: Vec<_> = leaves.iter().filter(|own| own.ca == leaf.ca).collect();
     let (_, ca) = load_or_create_ca(api, cluster, &ca_name, &leaves, now).await?;
 
-    // The successor of a lost CA signs no server certificate until clients have had a long pause to
-    // trust it. A user's certificate could expire meanwhile, and only the members must trust it.
+    // After a CA was lost, its successor signs no server certificate until clients have had a long
+    // time to trust it. A user's certificate could expire during that time. Only the members must
+    // trust a user's certificate, so the successor signs it as soon as they do, or just before the
+    // old certificate expires.
     let mut kept = existing;
     if !ca.has_signing_key()
         && let Some(expiry) = due_expiry
@@ -692,9 +697,9 @@ impl CertificateAuthority {
         }
     }
 
-    /// Whether clients still get time to trust the successor of a CA whose key the operator lacks.
-    /// The cluster's certificates are not renewed meanwhile, so the pause ends long before one
-    /// expires.
+    /// Whether a rotation must still wait for clients to trust the new CA. This only applies if the
+    /// operator lacks the old CA's key. The cluster's certificates cannot be renewed during the
+    /// wait, so the wait ends long before the first of them expires.
     pub fn waits_for_clients(
         &self,
         cluster: &Cluster<'_>,

@@ -23,7 +23,8 @@ use crate::nodes::Nodes;
 use crate::session::Session;
 use crate::telemetry::Telemetry;
 
-/// What a reconciliation works with. A cached pass has a context of its own.
+/// The clients and the shared state that a reconciliation uses. A cached pass has its own context,
+/// with read-only clients.
 pub struct Context {
     pub(crate) client: Client,
     pub(crate) recorder: Recorder,
@@ -108,7 +109,8 @@ impl Context {
         })
     }
 
-    /// Cancels a cached pass, so that the code after this call only sees what was read live.
+    /// Cancels the reconciliation if it is a cached pass. The code after this call therefore only
+    /// runs with data that was read from the API server.
     pub(crate) async fn require_live(&self) {
         if let Some(cached_pass) = &self.cached_pass {
             cached_pass.canceller.cancel::<()>().await;

@@ -1,5 +1,5 @@
-//! What all controllers share: one object, however broken, affects no other, and a failing watch
-//! shows.
+//! The code that all controllers share. It keeps a broken object from affecting the reconciliation
+//! of other objects, and reports failing watches to the health checks.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -32,12 +32,14 @@ use crate::member_client::CallError;
 const MEMBER_ERROR_INTERVAL: Duration = Duration::from_secs(3);
 /// Requeue interval while another replica is the leader.
 pub(crate) const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
-/// Requeue interval of an undecodable object, whose deletion only a requeue reveals.
+/// Requeue interval of an undecodable object. The controller only notices that the object was
+/// deleted when it is requeued.
 const UNDECODABLE_INTERVAL: Duration = Duration::from_secs(60);
 /// A reconciliation is cancelled after this long. That is safe, because the operator may crash at
 /// any point.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(180);
-/// With its own field manager, a report owns no other part of the status.
+/// The field manager that reports undecodable objects. It is separate, so that such a report owns
+/// no other part of the status.
 const UNDECODABLE_FIELD_MANAGER: &str = "metastore-operator-decoder";
 
 /// One of our custom resources.
@@ -142,7 +144,8 @@ pub(crate) fn run<K: Kind>(
         }
         std::future::ready(())
     };
-    // The store wakes only one waiter, and the controller is another, so both must share a task.
+    // kube's store wakes only one waiting task when it becomes ready. Both `sync` and the
+    // controller wait for it, so they must run in the same task.
     futures::future::join(sync, results.for_each(handle))
         .map(|_| ())
         .boxed()
@@ -264,10 +267,11 @@ async fn report_undecodable<K: Kind>(
 pub struct ErrorStreaks(Mutex<BTreeMap<(String, String), u32>>);
 
 impl ErrorStreaks {
-    /// Records a failure, and returns when to retry. A change to the object, or to one that belongs
-    /// to it, does not wait for that.
+    /// Records a failure, and returns when to retry. A change to the object or to one of its
+    /// children triggers a reconciliation sooner.
     pub fn record(&self, object: (String, String), error: &anyhow::Error) -> Duration {
-        // No watch reports when a member will accept the request, and a repair may depend on it.
+        // Do not back off after an error from a member. No watch event signals that the member has
+        // recovered, and the repair of the cluster may depend on the request.
         if error.chain().any(|cause| cause.is::<CallError>()) {
             return MEMBER_ERROR_INTERVAL;
         }

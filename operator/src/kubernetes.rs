@@ -293,7 +293,8 @@ where
     )
 }
 
-/// Exponential backoff. The jitter spreads the retries of all that failed for the same reason.
+/// Exponential backoff. The jitter spreads out the retries of requests that failed at the same
+/// time.
 pub(crate) fn error_delay(failures: u32) -> Duration {
     let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
     let delay = MIN_ERROR_DELAY.saturating_mul(factor).min(MAX_ERROR_DELAY);

@@ -108,7 +108,7 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     for namespace in &settings.namespaces {
         controllers.extend(controllers_for(&context, &watch_client, Some(namespace)));
     }
-    // Only now do the probes know of all watches.
+    // Serve the health checks only now, when all watches have been registered with them.
     tokio::spawn(serve_health(listener, context.telemetry.clone()));
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
@@ -271,8 +271,8 @@ async fn reject_outdated_crds(client: &Client) -> anyhow::Result<()> {
             .and_then(|(expected, installed)| missing_field(expected, installed));
         if let Some(field) = missing {
             return Err(anyhow!(
-                "the CRD {name} is older than this operator: it has no field {field}; upgrade the chart \
-                 metastore-operator, or run `kubectl apply --server-side -f crds/`"
+                "the CRD {name} is older than this operator: it has no field {field}; upgrade the \
+                 chart metastore-operator, or run `kubectl apply --server-side -f crds/`"
             ));
         }
     }

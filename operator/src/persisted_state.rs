@@ -53,7 +53,8 @@ pub fn read(map: &ConfigMap) -> anyhow::Result<PersistedState> {
         good_template: text("goodTemplate"),
         bad_template: json(map, "badTemplate")?,
         restore: json(map, "restore")?,
-        // A damaged record counts as lost, which deletes nobody. An error would stop all repairs.
+        // Treat a malformed record as empty, so that no user is deleted. Returning an error would
+        // stop the operator from repairing the cluster.
         managed_users: json(map, MANAGED_USERS_KEY).unwrap_or_else(|error| {
             tracing::warn!(
                 error = format!("{error:#}"),

@@ -272,8 +272,9 @@ async fn act_and_report(
         }
     }
 
-    // After a completed action, the observation is outdated and the next pass follows at once. An
-    // action that keeps failing or takes hours must not hold up a revocation.
+    // Sync the users, unless an action has just completed: the observation is then outdated, and
+    // the next pass follows at once. An action that keeps failing or takes hours must not delay the
+    // revocation of a user's access.
     let is_waiting = matches!(decision.action, Action::Wait(_));
     if is_waiting || !matches!(outcome, Ok(Progress::Done)) {
         users::sync(applier).await;
@@ -309,8 +310,11 @@ async fn act_and_report(
     Err(error.context(format!("{:?}", decision.action)))
 }
 
-/// Counters are the only thing that a cached pass writes. Otherwise every cluster with a client
-/// would be read live once a minute. The write fails if the cached cluster is stale.
+/// Writes the cluster's status.
+///
+/// A status in which only counters have changed is the only write that a cached pass may make.
+/// Without this exception, every cluster whose revision is advancing would need a live pass once a
+/// minute. The write fails if the cached cluster is stale.
 async fn write_cluster_status(
     context: &Context,
     object: &MetaStoreCluster,

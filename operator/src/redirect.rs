@@ -72,7 +72,8 @@ pub(crate) async fn revert(api: &Api<Service>, name: &str) -> kube::Result<(JobP
         Ok(original) => original,
         Err(error) => {
             let why = format!(
-                "the annotation {ORIGINAL_TARGET_ANNOTATION} of the Service {name} is invalid: {error}"
+                "the annotation {ORIGINAL_TARGET_ANNOTATION} of the Service {name} is invalid: \
+                 {error}"
             );
             return Ok((JobPhase::Failed, why));
         }

@@ -127,9 +127,9 @@ impl Related {
         names.any(|name| self.restoring.contains(name))
     }
 
-    /// Whether the running cluster has taken the backup itself. Names prove nothing, because a copy
-    /// has the same ones. A copy from volume snapshots even has the same cluster ID, but its backup
-    /// objects have new UIDs.
+    /// Whether the running cluster has taken the backup itself. Names are not enough to tell,
+    /// because a copy of the cluster, as in another Kubernetes cluster, has the same names. A copy
+    /// from volume snapshots even has the same cluster ID, but its backup objects have new UIDs.
     fn is_own(&self, backup: &MetaStoreBackup) -> bool {
         let cluster = self.cluster.as_ref();
         let running = cluster.and_then(|it| it.status.as_ref()?.cluster_id.as_ref());
@@ -293,8 +293,8 @@ fn new_backup(
     object
 }
 
-/// Whether a check has missed the backup's artifact only recently. The store may have been
-/// misconfigured, and this may be the last good backup, so it must not expire yet.
+/// Whether the backup's artifact was found to be missing less than a week ago. The store may have
+/// been misconfigured, and this may be the last good backup, so it must not expire yet.
 fn may_come_back(backup: &MetaStoreBackup, now: Timestamp) -> bool {
     const GRACE_PERIOD: jiff::SignedDuration = jiff::SignedDuration::from_hours(7 * 24);
     let mut conditions = backup.status.iter().flat_map(|status| &status.conditions);

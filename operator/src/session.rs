@@ -1,4 +1,5 @@
-//! What the operator keeps of an idle cluster between reconciliations.
+//! The connections and the login that the operator reuses between the reconciliations of an idle
+//! cluster.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -8,7 +9,7 @@ use metastore_operator_core::{LoginState, Observation};
 use crate::member_client::{MemberClient, fingerprint};
 
 /// The connections to a cluster's members, and the operator's login. Only cached passes reuse them,
-/// so no action rests on an old connection or on a password that was once right.
+/// so every action uses a new connection and a new login.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Session {
     /// The clients of the members that responded, by name.

@@ -99,7 +99,7 @@ async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result
     let name = &user.spec.cluster_ref.name;
     let cluster = clusters.get_opt(name).await;
 
-    // A cluster that cannot be read is no excuse.
+    // If the cluster cannot be read, a user that is not ready counts as needing attention.
     let known = cluster.as_ref().ok().and_then(Option::as_ref);
     let key = (namespace, user.name_any());
     context
@@ -165,7 +165,8 @@ pub async fn sync_users(
         user.spec.cluster_ref.name == cluster.name && user.metadata.deletion_timestamp.is_none()
     });
     undecodable.retain(|object| object.metadata.deletion_timestamp.is_none());
-    // Creation times have whole seconds, so a newcomer could sort before the user in effect.
+    // If two objects have the same user name, the older one wins. Creation times only have whole
+    // seconds, so a tie goes to the object whose password has already been applied.
     users.sort_by_key(|user| {
         let created_at = user.creation_timestamp().map(|time| time.0);
         (
@@ -181,7 +182,7 @@ pub async fn sync_users(
         None => None,
     };
 
-    // Deletions come first, so that they depend on no other user.
+    // Delete users first, so that a problem with another user cannot delay a deletion.
     let mut taken = BTreeSet::new();
     if let Some(session) = &mut session {
         taken = names_in_record(&undecodable, session.record());
@@ -205,7 +206,8 @@ pub async fn sync_users(
             Ok(()) => session.sync_user(user, &mut password).await,
             Err(error) => Err(error),
         };
-        // A role that cannot be granted must not let the certificate expire.
+        // Renew the Secret even if the sync has failed, for example because a role does not exist.
+        // Otherwise, the user's certificate could expire.
         if outcome
             .as_ref()
             .is_err_and(|error| !error.is::<Rejection>())
@@ -268,8 +270,8 @@ async fn renew_or_warn(secrets: &UserSecrets<'_>, user: &MetaStoreUser) {
     }
 }
 
-/// Updates a user's existing Secret without asking the cluster. So it issues a certificate only for
-/// a name that was this user's at the last sync.
+/// Updates a user's existing Secret without contacting the cluster. It cannot check who owns the
+/// user name, so it issues a certificate only if this object owned the name at the last sync.
 async fn renew(secrets: &UserSecrets<'_>, user: &MetaStoreUser) -> anyhow::Result<()> {
     let Some(secret) = secrets.read(user).await? else {
         return Ok(());

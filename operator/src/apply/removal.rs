@@ -27,7 +27,7 @@ impl Applier<'_> {
         Ok(leader.remove(id).await?)
     }
 
-    /// Puts back the members whose removal has been abandoned or postponed.
+    /// Adds members back to the client Service if their removal has been abandoned or postponed.
     pub(super) async fn return_to_service(&self, action: &Action) {
         let observed = &self.observed.observation;
 
@@ -48,7 +48,8 @@ impl Applier<'_> {
         !out_of_service.contains(&names::pod(member))
     }
 
-    /// A failure must not block the action, since the member also sends its clients away itself.
+    /// Adds the member's Pod to the client Service, or takes it out. A failure is only logged and
+    /// does not block the action, because a removed member also stops serving clients by itself.
     async fn set_in_service(&self, member: &str, is_in_service: bool) {
         let value = is_in_service.then_some("true");
         let patch = json!({"metadata": {"labels": {names::SERVING_LABEL: value}}});

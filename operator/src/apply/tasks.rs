@@ -56,7 +56,8 @@ async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) 
 /// Fails a task if the API server has rejected its only change, or the Job that would make it.
 /// Tasks run one at a time, so retrying forever would block all later ones.
 fn fail_if_rejected(error: anyhow::Error) -> Outcome {
-    // A full ResourceQuota is a denial too, but it passes. Kubernetes has no code for it.
+    // An exhausted ResourceQuota also causes a denial, but a temporary one, so retry. Only the
+    // message identifies it, because Kubernetes has no separate status code.
     let is_over_quota = format_error_chain(&error).contains("exceeded quota");
     if is_over_quota || !error.downcast_ref().is_some_and(is_rejection) {
         return Err(error);

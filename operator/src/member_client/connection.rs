@@ -1,4 +1,5 @@
-//! The connection to a member, which lets a cached pass change nothing.
+//! The connection to a member. In a cached pass, any request other than a read cancels the pass
+//! instead of being sent.
 
 use std::task::{Context, Poll};
 

@@ -100,7 +100,8 @@ pub fn summarize(
         });
     }
 
-    // If all schedules are suspended, their backups are missing.
+    // Suspended schedules are ignored, unless all schedules are suspended. In that case their
+    // backups become overdue, so that the lack of backups is noticed.
     let are_all_suspended = schedules.iter().all(|schedule| schedule.spec.suspend);
     for schedule in schedules
         .iter()
@@ -162,7 +163,7 @@ fn add_schedule(
     observed.last_verified_until = observed.last_verified_until.max(until);
 }
 
-/// What a sequence of backups has achieved.
+/// The latest successes and failures in a sequence of backups.
 #[derive(Default)]
 struct Outcomes {
     succeeded_at: Option<Timestamp>,

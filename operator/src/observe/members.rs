@@ -157,7 +157,8 @@ pub fn observe_pod(pod: &Pod) -> PodObservation {
             .flat_map(|it| it.conditions.iter().flatten());
         conditions.any(|condition| condition.type_ == kind && condition.status == "True")
     };
-    // Apart from the node controller, only a readiness gate can make these two conditions differ.
+    // If the containers are ready but the Pod is not, either a readiness gate is unmet, or the node
+    // controller has marked the Pod because its node is down.
     let mut gates = pod
         .spec
         .iter()

@@ -78,13 +78,13 @@ impl<'a> AdminSession<'a> {
         &self.record
     }
 
-    /// False once further calls would only wait for their timeouts.
+    /// False once the member has stopped responding. Further calls would only time out.
     pub(super) fn is_member_available(&self) -> bool {
         self.is_member_available
     }
 
-    /// Finds out whether a call has failed because the member is unavailable. The error's code does
-    /// not tell: as in etcd, a password that is too long gives `Unknown`, like a broken connection.
+    /// Finds out whether a call has failed because the member is unavailable. The error code is not
+    /// enough: as in etcd, both a broken connection and a password that is too long give `Unknown`.
     async fn check_member<T>(&mut self, result: Result<T, CallError>) -> Result<T, CallError> {
         let is_suspect = matches!(
             result,
@@ -164,7 +164,8 @@ impl<'a> AdminSession<'a> {
         let roles = client.roles().await;
         let roles = self.check_member(roles).await?;
 
-        // A user without the role is an administrator's, even if it reuses a recorded name.
+        // Only consider users that have the operator's role. Any other user was created by an
+        // administrator, even if its name is in the record.
         let (recorded, unmanaged): (BTreeSet<String>, BTreeSet<String>) = roles
             .iter()
             .filter_map(|role| role.strip_prefix(USER_ROLE_PREFIX))
@@ -172,7 +173,8 @@ impl<'a> AdminSession<'a> {
             .map(str::to_owned)
             .partition(|name| self.record.contains(name));
 
-        // The cluster was read before its users' objects were listed.
+        // The MetaStoreCluster was read before the MetaStoreUsers were listed, and may have been
+        // deleted together with them in between. So read it again.
         if !recorded.is_empty() && !self.is_cluster_alive().await? {
             return Ok(());
         }
@@ -203,8 +205,8 @@ impl<'a> AdminSession<'a> {
         self.save(record).await
     }
 
-    /// Publishes a Warning if there are users that no earlier one has named. Repeating it would
-    /// keep the cluster from being idle.
+    /// Publishes a Warning Event if there are unmanaged users that have not been reported yet.
+    /// Repeating the Event in every pass would cancel every cached pass, because it is a write.
     async fn report_unmanaged(&self, users: BTreeSet<String>) {
         let namespace = self.cluster.namespace;
         let name = self.cluster.name;
@@ -255,7 +257,7 @@ impl<'a> AdminSession<'a> {
             .change_user(user, &observed, login.as_ref().ok(), is_takeover, applied)
             .await;
 
-        // A certificate's user has a random password that nobody relies on.
+        // A user with a certificate needs no warning, because nobody relies on its random password.
         let has_replaced = applied.is_some() && login.as_ref().is_ok_and(|it| !it.is_current);
         if is_takeover && has_replaced && user.spec.authentication == Authentication::Password {
             let note = format!(
@@ -269,7 +271,7 @@ impl<'a> AdminSession<'a> {
         let login = login?;
         changed?;
 
-        // Only now is it certain that the name is this user's.
+        // Issue the certificate only now, when it is certain that this object owns the user name.
         if user.spec.authentication == Authentication::Certificate {
             let existing = self.secrets.read(user).await?;
             self.secrets.sync_certificate(user, existing).await?;
@@ -283,8 +285,9 @@ impl<'a> AdminSession<'a> {
             && applied_password(user).is_some_and(|it| it.cluster_id == self.admin.cluster_id)
     }
 
-    /// Determines a user's password, and records the user. That comes before its creation, so that
-    /// no crash leaves a user that can never be deleted.
+    /// Determines a user's password, and adds the user to the record. The user is recorded before
+    /// it is created, because a crash in between would otherwise leave a user that the operator
+    /// never deletes.
     async fn take_charge(&mut self, user: &MetaStoreUser, exists: bool) -> anyhow::Result<Login> {
         let name = user.login_name();
         let uid = uid_of(user);
@@ -296,8 +299,9 @@ impl<'a> AdminSession<'a> {
                 self.login_from_secret(user, exists, is_adoption, may_generate)
                     .await?
             }
-            // A random password replaces that of an earlier user of this name. With etcd's
-            // `no_password`, a later user of this name could never get one.
+            // Set a random password, which also invalidates the password of an earlier
+            // MetaStoreUser with this name. Do not use etcd's `no_password` option, because a later
+            // MetaStoreUser with this name could then never get a password.
             Authentication::Certificate => {
                 let applied = self.applied_password(None);
                 Login {
@@ -338,8 +342,10 @@ impl<'a> AdminSession<'a> {
         let password = secret_string(&secret, "password").unwrap_or_default();
         let applied = self.applied_password(secret.resource_version());
 
-        // Setting a password invalidates the user's tokens, and a renewal also changes the Secret.
-        // The status of an object that is adopting its user describes another cluster.
+        // Avoid setting the password again, because that invalidates the user's tokens. The
+        // Secret's version also changes when its certificate is renewed, so check a changed Secret
+        // by logging in. During an adoption, ignore the object's status, because it describes
+        // another cluster.
         let is_known = !is_adoption && applied_password(user) == Some(&applied);
         let client = self.admin.client;
         let is_current = exists && (is_known || accepts(client, &name, &password).await?);
@@ -369,9 +375,10 @@ impl<'a> AdminSession<'a> {
         }
     }
 
-    /// Makes all changes that it can, and returns the first error. During a takeover, it only
-    /// takes access away until the password is in effect, because a grant would go to whoever knows
-    /// the earlier one.
+    /// Makes all changes that it can, and returns the first error. `is_takeover` means that the
+    /// user exists, but this object has not set or confirmed its password. Until the new password
+    /// is in effect, access is then only taken away, because a grant would benefit whoever knows
+    /// the old password.
     async fn change_user(
         &mut self,
         user: &MetaStoreUser,
@@ -418,7 +425,8 @@ impl<'a> AdminSession<'a> {
             };
 
             outcome = outcome.and(Err(error));
-            // No revocation follows either of these, and everything that does follow needs them.
+            // Stop if the role or the user could not be created. The remaining changes depend on
+            // it, and none of them is a revocation.
             let is_needed = matches!(change, UserChange::AddRole | UserChange::AddUser);
             if is_needed || !self.is_member_available {
                 break;

@@ -62,8 +62,8 @@ impl<'a> UserSecrets<'a> {
         }
     }
 
-    /// Reads a user's Secret. Fails if it is that of a deleted user, whose credentials must not be
-    /// passed on.
+    /// Reads a user's Secret. Fails if the Secret belongs to a deleted MetaStoreUser, whose
+    /// credentials must not be passed on to a new one.
     pub(super) async fn read(&self, user: &MetaStoreUser) -> anyhow::Result<Option<Secret>> {
         let name = names::user_secret(&user.name_any());
         self.read_named(user, &name).await
@@ -109,7 +109,8 @@ impl<'a> UserSecrets<'a> {
         let mut remark = None;
         if tls.mode.is_encrypted() {
             let (shared, certificate) = self.shared_certificate().await?;
-            // This user would get the permissions of whomever the certificate names.
+            // Do not copy a certificate that identifies a user or a member, because this user would
+            // get their permissions.
             let is_members = certificate.names_a_member(self.cluster);
             let holder = certificate.common_name.map(|it| format!("the user {it}"));
             let holder = holder.or_else(|| is_members.then(|| "a member".to_owned()));
@@ -169,8 +170,9 @@ impl<'a> UserSecrets<'a> {
         Ok(secret.and_then(|secret| secret_string(secret, "ca.crt")))
     }
 
-    /// Whether the operator may write to a Secret, which someone may have created to choose the
-    /// password. It overwrites nothing of theirs, and does not compete with another controller.
+    /// Whether the operator may add keys to a user's Secret. An administrator may have created the
+    /// Secret to choose the password. The operator must not overwrite the administrator's other
+    /// keys, or compete with another controller that owns the Secret.
     fn may_add_keys(&self, secret: &Secret, user: &MetaStoreUser) -> bool {
         let is_ours = is_managed(secret, self.cluster.name)
             || secret.annotations().get(names::USER_ANNOTATION) == Some(&user.name_any());
@@ -255,7 +257,8 @@ impl<'a> UserSecrets<'a> {
         Ok(())
     }
 
-    /// A CA that had to be created was lost if the operator has signed the shared certificate.
+    /// Publishes a Warning after the CA had to be created. If cert-manager has issued the shared
+    /// certificate, the issuer has only just changed, so no CA was lost and there is no Warning.
     async fn report_lost_ca(&self, user: &MetaStoreUser, ca_name: &str) {
         if let Ok((shared, _)) = self.shared_certificate().await
             && !shared.annotations().contains_key(CERT_MANAGER_ANNOTATION)
@@ -266,8 +269,9 @@ impl<'a> UserSecrets<'a> {
         }
     }
 
-    /// Has cert-manager issue the certificate into a Secret of its own, and copies it to the user's
-    /// Secret once the members would accept it. Until then, the application keeps what it has.
+    /// Makes cert-manager issue the certificate into a separate Secret, and copies it to the user's
+    /// Secret once the members would accept it. Until then, the application keeps its old
+    /// certificate.
     async fn request_certificate(
         &self,
         user: &MetaStoreUser,
@@ -275,7 +279,7 @@ impl<'a> UserSecrets<'a> {
     ) -> anyhow::Result<()> {
         let issued = self.issued_certificate(user).await;
 
-        // No Pod must start with a Secret that lacks a certificate.
+        // Do not create the Secret before there is a certificate, or a Pod could start without one.
         if issued.is_ok() || existing.is_some() {
             let mut entries = self.connection_entries(user);
             entries.extend(issued.iter().flatten().cloned());
@@ -299,7 +303,8 @@ impl<'a> UserSecrets<'a> {
             return Err(rejection(reasons::ISSUING, message));
         };
 
-        // cert-manager would overwrite any Secret.
+        // Check who owns the Secret first, because cert-manager would overwrite any existing
+        // Secret.
         let issued = self.read_named(user, &name).await?;
         if let Some(issued) = &issued {
             if !is_managed(issued, self.cluster.name) {
@@ -339,7 +344,8 @@ impl<'a> UserSecrets<'a> {
         Err(rejection(reasons::ISSUING, message))
     }
 
-    /// Has a Secret that cert-manager has created deleted with its user.
+    /// Adds an owner reference to a Secret that cert-manager has created, so that the Secret is
+    /// garbage-collected with its MetaStoreUser.
     async fn add_owner(&self, user: &MetaStoreUser, secret: &Secret) -> kube::Result<()> {
         let mut owners = secret.owner_references().to_vec();
         if owners.iter().any(|owner| owner.uid == uid_of(user)) {

@@ -357,7 +357,7 @@ async fn backup_is_verified_despite_a_change_after_the_snapshot() {
     }
 }
 
-/// Changing a password ends the user's tokens, as their TTL does during a long download.
+/// Changing a password invalidates the user's tokens, as their TTL does during a long download.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_verified_if_its_token_expires_during_the_download() {
     let member = MemberBuilder::new(server_under_test()).flag("--bcrypt-cost=4");

@@ -1,4 +1,5 @@
-//! What an idle cluster costs, and that the caches which make it cheap cause no wrong action.
+//! Tests cached passes against a real kube-apiserver: how many requests an idle cluster costs, and
+//! that stale caches cause no wrong action. `reconcile/cached_pass.rs` has the quick tests.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -264,7 +265,7 @@ async fn idle_cluster_reads_only_its_secrets(fixture: &Fixture) {
 
         let is_secret = |request: &String| request.starts_with("GET secrets/");
         assert!(requests.iter().all(is_secret), "{requests:#?}");
-        // A pass a minute must cost at most a fifth of a live pass every 30 s.
+        // One cached pass per minute must cost at most 20% of one live pass every 30 s.
         assert!(5 * requests.len() <= 2 * live, "{live}: {requests:#?}");
     }
     assert_eq!(fixture.calls("Authenticate").await, logins);
@@ -336,7 +337,8 @@ async fn user_that_the_cache_lacks_is_not_removed(fixture: &Fixture) {
 }
 
 async fn new_credentials_are_noticed(fixture: &Fixture) {
-    // Other bytes will do. The user's Secret has a copy, whose repair would also connect again.
+    // Any change to the key's bytes is enough. Change the copy in the user's Secret too, because
+    // repairing that copy would also open new connections.
     let secrets = fixture.api::<Secret>();
     let connections = fixture.connections.lock().len();
     for name in [names::client_secret(CLUSTER), "orders-user".to_owned()] {

@@ -16,7 +16,8 @@ pub(crate) const PASSWORD_RESET_TEMPLATE_PREFIX: &str = "password-";
 ///
 /// No desired template has this hash, so the member is restarted once more, without the flag. It
 /// includes the spec's generation, so that a correction reaches a member that cannot start. The
-/// desired template would not do: it also changes by itself, as when a rollback is retried.
+/// hash of the desired template would not work for this, because it can also change without a
+/// change to the spec, for example when a template that was rolled back is retried.
 pub fn force_new_cluster_hash(generation: i64) -> String {
     format!("{FORCE_NEW_CLUSTER_TEMPLATE_PREFIX}{generation}")
 }
@@ -322,8 +323,8 @@ pub enum StateUpdate {
     /// The member that bootstrapped the cluster is serving: record its cluster id, and mark the
     /// effective spec as known good.
     RecordClusterId(u64),
-    /// The first member has lost its node before it served: this member bootstraps the cluster
-    /// instead.
+    /// The node of the first member was lost before that member served. The member with this name
+    /// bootstraps the cluster instead.
     ReplaceSeed(String),
     /// Set or clear the name of the member that is about to be added.
     SetPendingMember(Option<String>),

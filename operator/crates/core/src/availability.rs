@@ -1,8 +1,9 @@
 //! The values of the Available condition.
 //!
-//! The condition is also the operator's memory of the last outage, which delays the replacement of
-//! members. So the status writes it only through [`Availability`], and a new value does not compile
-//! until [`Availability::is_outage`] has been decided for it.
+//! The operator also uses this condition to remember the last outage, because it does not replace
+//! members soon after an outage. To keep both uses consistent, the status sets the condition only
+//! through [`Availability`]. If you add a variant, the compiler makes you decide in
+//! [`Availability::is_outage`] whether it counts as an outage.
 
 use jiff::Timestamp;
 use metastore_operator_api::conditions::{self, reasons};
@@ -45,7 +46,8 @@ impl Availability {
             Self::QuorumLost | Self::NoLeader | Self::Unreachable | Self::SplitBrain => true,
             // The CORRUPT alarm keeps all members unready until the corrupt one is gone.
             Self::MembersNotReady => observed.alarm(AlarmKind::Corrupt).is_none(),
-            // Members are Stopped or Starting in the last two, which does not count against them.
+            // During hibernation and bootstrapping, members are Stopped or Starting, and neither
+            // state counts as a failure.
             Self::Available | Self::Hibernated | Self::Bootstrapping => false,
         }
     }

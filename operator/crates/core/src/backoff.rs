@@ -1,5 +1,5 @@
-//! Exponential backoff for failed actions. Each is skipped for some reconcile passes, so that later
-//! rules can act.
+//! Exponential backoff for failed actions. A failed action is skipped for some reconcile passes, so
+//! that later rules can act.
 
 use std::collections::BTreeMap;
 

@@ -110,7 +110,8 @@ pub fn awaited_job(status: &BackupStatus, is_expired: bool, now: Timestamp) -> O
 }
 
 /// Returns when to check next that the artifact of a verified backup still exists. A lifecycle rule
-/// or a person may have deleted it. The interval grows with the age, because each check is a Pod.
+/// or a person may have deleted it. The interval grows with the backup's age, because each check
+/// starts a Pod.
 fn next_check(status: &BackupStatus) -> Option<Timestamp> {
     if !status.has_condition(conditions::VERIFIED, "True") && !is_lost(status) {
         return None;
@@ -123,7 +124,7 @@ fn next_check(status: &BackupStatus) -> Option<Timestamp> {
         .ok()
 }
 
-/// Whether the backup was verified, but a check has not found its artifact since.
+/// Whether the backup was verified, but the latest conclusive check did not find its artifact.
 fn is_lost(status: &BackupStatus) -> bool {
     let mut all = status.conditions.iter();
     all.any(|it| it.type_ == conditions::VERIFIED && it.reason == reasons::ARTIFACT_UNAVAILABLE)
@@ -189,8 +190,8 @@ pub fn recreated_backup_status(
         })
 }
 
-/// Whether the backup object with this UID uploaded the artifact. A recreated object did not, and
-/// the original may still exist in another Kubernetes cluster.
+/// Whether the backup object with this UID uploaded the artifact. This is false for a recreated
+/// object, whose original may still exist in another Kubernetes cluster and need the artifact.
 pub fn is_uploaded_by(artifact: &str, uid: &str) -> bool {
     artifact
         .rsplit_once('-')

@@ -84,8 +84,8 @@ pub struct ScheduleDecision {
 }
 
 impl ScheduleDecision {
-    /// Amends the status after a part of the decision has failed. If that was the creation of the
-    /// backup, it stays due.
+    /// Amends the status after a part of the decision has failed. If the new backup could not be
+    /// created, it stays due.
     pub fn record_failure(
         &mut self,
         observed: &ScheduleObservation,
@@ -201,7 +201,8 @@ fn expired(spec: &ScheduleSpec, observed: &ScheduleObservation, now: Timestamp) 
     expired
 }
 
-/// If the last finished backup is of no use, returns its name and when to try again.
+/// If the last finished backup has failed or could not be verified, returns its name and when to
+/// try again.
 fn pending_retry<'a>(
     spec: &ScheduleSpec,
     observed: &'a ScheduleObservation,

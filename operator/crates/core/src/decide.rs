@@ -23,8 +23,9 @@ const REQUEUE_AFTER_ACTION: Duration = Duration::from_millis(300);
 /// Maximum requeue delay during a NOSPACE alarm, so that writes resume soon after a user deletes
 /// keys.
 const FULL_STORE_INTERVAL: Duration = Duration::from_secs(3);
-/// Requeue delay of a cluster with nothing to do. Only changes to Secrets and the passing of time
-/// wait for it. It sets the cost of an idle cluster, whose Secrets are read each time.
+/// Requeue delay of a cluster with nothing to do. Watches and alarm polls report most changes
+/// sooner, so only changed Secrets and expired timers wait this long. Each pass reads the cluster's
+/// Secrets from the API server, so this interval determines the cost of an idle cluster.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// A certificate that expires sooner than this may have to be renewed within a minute.
 const SHORT_VALIDITY: SignedDuration = SignedDuration::from_hours(24);

@@ -149,8 +149,8 @@ impl EffectiveSpec {
             Some((reason.to_owned(), bad_template?.message.clone()))
         })?;
 
-        // Otherwise the last known good spec belongs to an earlier MetaStoreCluster of the same
-        // name.
+        // If `bootstrap` differs in a way that the CRD forbids, the last known good spec belongs to
+        // an earlier MetaStoreCluster of the same name. Do not roll back to that spec.
         if !rollback_spec.bootstrap.may_change_to(&self.spec.bootstrap) {
             return None;
         }
@@ -186,7 +186,8 @@ impl EffectiveSpec {
     }
 }
 
-/// Reports a size below that of the volumes, unless they have grown automatically.
+/// Returns an error if `storage.size` is smaller than the volumes. With `autoGrow`, larger volumes
+/// are expected, so there is no error.
 fn shrinking_error(
     spec: &ClusterSpec,
     spec_context: &SpecContext,

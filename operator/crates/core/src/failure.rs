@@ -81,7 +81,7 @@ pub fn status_after_failed_observation(
     let reason = reasons::OBSERVATION_FAILED;
     let message: String = failure.message.chars().take(MAX_MESSAGE_CHARS).collect();
 
-    // What was healthy is no longer known to be.
+    // Without an observation, the conditions that were True become Unknown.
     let is_observed = |kind: &str| {
         ![
             conditions::ACCEPTED,

@@ -33,18 +33,21 @@ pub(crate) enum HealthState {
     Serving,
     /// Its storage is damaged, but it can still be expected to repair itself.
     Repairing,
-    /// It is down with an outdated template, which may be the cause. It gets the desired one.
+    /// It is down and has an outdated template, which may be the cause. It is restarted with the
+    /// desired template.
     NeedsTemplate,
-    /// It has a new template that has not worked on any member yet, and it still has time.
+    /// It has a new template that has not worked on any member yet, and its timeout has not expired
+    /// yet.
     TryingTemplate,
-    /// Like `TryingTemplate`, but the time is up. The template is rolled back.
+    /// Like `TryingTemplate`, but the timeout has expired. The template is rolled back.
     TemplateFailed,
     /// It has no Pod, or its container cannot start. A replacement would fail the same way.
     CannotStart,
     /// Its Pod is ready. The readiness probe does a quorum read, so the member works, even if the
     /// operator cannot confirm that.
     PodReady,
-    /// Its Pod has yet to make way for one with a newer template, which may fix the failure.
+    /// Its Pod has not yet been replaced by a Pod with the newer template, which may fix the
+    /// failure.
     WaitingForNewPod,
     /// The cluster has no quorum, or has only just regained it. No member can serve without one.
     WaitingForQuorum,
@@ -66,7 +69,7 @@ pub(crate) struct MemberHealth<'a> {
     pub(crate) failing_since: Option<Timestamp>,
     /// Whether Kubernetes reports that its node is down or unreachable.
     pub(crate) is_node_down: bool,
-    /// Whether it may still be loading a large store. No timeout expires while it is.
+    /// Whether it may still be loading a large store. No timeout expires while it is loading.
     pub(crate) is_loading: bool,
     /// Whether it has been starting or unhealthy for longer than a learner may take to catch up.
     pub(crate) is_stuck: bool,
@@ -171,8 +174,8 @@ impl Assessor<'_> {
     }
 
     fn state_with_untested_template(&self, member: &MemberObservation) -> HealthState {
-        // The time on a node that was down says nothing about the template. The status restarts the
-        // timeout in this pass.
+        // The time during which the member's node was down must not count against the template.
+        // This pass resets the member's `since` in the status, which restarts the timeout.
         let previous = self.observed.previous_member_status(&member.name);
         if previous.is_some_and(|it| it.reason == Some(MemberReason::NodeDown)) {
             return HealthState::TryingTemplate;
@@ -201,10 +204,11 @@ impl Assessor<'_> {
 
     /// Whether the member is a learner that has failed in a way that its template can explain.
     ///
-    /// A lost node is not held against a new template, so its member is replaced, and the learner
-    /// is the second member to try the template. If the learner's node goes down too, the template
-    /// is the likely cause, for example because it lets the Pod exhaust the node's memory. Without
-    /// a rollback, each further replacement would take down another node.
+    /// If the first member with a new template loses its node, the operator does not blame the
+    /// template, and replaces the member. The learner is then the second member to try the
+    /// template. If the learner's node goes down too, the template is the likely cause, for example
+    /// because it lets the Pod exhaust the node's memory. Without a rollback, each further
+    /// replacement would take down another node.
     fn has_learner_failed(&self, member: &MemberObservation) -> bool {
         let is_learner = list_entry_of(self.observed, member).is_some_and(|it| it.is_learner);
         if !is_learner || !is_pod_current(member) {
@@ -217,8 +221,9 @@ impl Assessor<'_> {
             return self.has_lost_a_voter();
         }
 
-        // A learner that runs may be receiving a snapshot. One that waits for a node or a volume
-        // says nothing about the template, because that is common after a node has been lost.
+        // A running learner may be receiving a snapshot. A learner that is waiting for a node or a
+        // volume is no evidence against the template, because such waits are common after a node
+        // has been lost.
         match &pod.waiting_reason {
             None => pod.running_since.is_some() && self.is_stuck(member),
             Some(WaitingReason::Unscheduled(_)) => false,
@@ -257,9 +262,12 @@ impl Assessor<'_> {
             && !members.any(|it| self.has_desired_template(it) && self.does_template_work(it))
     }
 
-    /// Whether the member runs, as far as its template is concerned. A bad template can also cut a
-    /// member off from its peers. Such a voter responds, so it counts as down only when it would
-    /// otherwise be replaced, and only if the quorum does not depend on it.
+    /// Whether the member's template appears to work, which normally means that the member
+    /// responds.
+    ///
+    /// A bad template can also cut a voter off from its peers, while the voter still responds to
+    /// the operator. Its template counts as broken only once the voter has been down long enough to
+    /// be replaced, and only if the other voters have a quorum without it.
     fn does_template_work(&self, member: &MemberObservation) -> bool {
         let observed = self.observed;
         let is_cut_off = |listed: &ListedMember| {
@@ -296,8 +304,9 @@ impl Assessor<'_> {
             && (member.pod.as_ref()).is_none_or(|pod| is_down(pod) && is_pod_current(member))
     }
 
-    /// Kubernetes notices this within a minute, but evicts the Pod only five minutes later. The Pod
-    /// is a second source, because the operator may lack permission to read Nodes.
+    /// Whether the member's node is down. Kubernetes notices this within a minute, but evicts the
+    /// Pod only five minutes later. The Pod's conditions are checked as well as the node's taints,
+    /// because the operator may lack permission to read Nodes.
     fn is_node_down(&self, member: &MemberObservation) -> bool {
         member.pod.as_ref().is_some_and(|pod| {
             let mut nodes = self.observed.nodes.iter();
@@ -329,7 +338,8 @@ impl Assessor<'_> {
             .is_some_and(|since| has_elapsed(self.now, since, self.catch_up_timeout(member)))
     }
 
-    /// Only a member that runs can be receiving a snapshot.
+    /// Returns how long the member may take to catch up. Only a running member can be receiving a
+    /// snapshot, so only its timeout grows with the size of the store.
     fn catch_up_timeout(&self, member: &MemberObservation) -> Duration {
         match self.running_since(member) {
             Some(_) => self.timeouts.copy,
@@ -342,7 +352,8 @@ impl Assessor<'_> {
     fn is_loading(&self, member: &MemberObservation) -> bool {
         let load = self.timeouts.load;
         let is_recent = |since: Timestamp, limit| !has_elapsed(self.now, since, limit);
-        // Otherwise, a member that crashes before it has finished would be loading forever.
+        // Limit the total time too. Otherwise, a member that keeps crashing before it has loaded
+        // its store would count as loading forever.
         let total = load.saturating_add(self.timeouts.unhealthy_after);
 
         !load.is_zero()
@@ -367,7 +378,7 @@ impl Assessor<'_> {
     }
 
     /// Returns when the member stopped serving. A new template resets this time, because it may fix
-    /// the failure. So does a new Pod, whose node may need to pull the image.
+    /// the failure. A new Pod also resets it, because its node may need to pull the image.
     fn failing_since(&self, member: &MemberObservation) -> Option<Timestamp> {
         let states: &[MemberState] = match damage(self.observed, member) {
             Some(_) if self.can_repair_itself(member) => return None,

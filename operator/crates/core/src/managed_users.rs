@@ -1,9 +1,8 @@
 //! The record of the users that the operator has managed for one cluster.
 //!
 //! The role `metastore-operator/NAME` only says that some operator has created a user. A mirror and
-//! a backup carry that role to other clusters, where no `MetaStoreUser` names the user yet. So the
-//! operator deletes a user, or generates a new password for it, only on the strength of this
-//! record.
+//! a backup carry that role to other clusters, where the user has no `MetaStoreUser` yet. So the
+//! operator deletes a user, or generates a new password for it, only if the user is in this record.
 //! See docs/decisions/2027-01-04-managed-users.md.
 
 use serde::{Deserialize, Serialize};
@@ -32,9 +31,9 @@ struct Entry {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 enum State {
     Created,
-    /// The user existed before its object, so applications may know a password for it.
+    /// The user existed before its `MetaStoreUser`, so applications may know a password for it.
     Adopted,
-    /// The user is deleted again if a restore brings it back.
+    /// The operator has deleted the user, and deletes it again if a restore brings it back.
     Deleted,
 }
 
@@ -64,7 +63,8 @@ impl ManagedUsers {
         self.users.iter().any(|entry| entry.name == name)
     }
 
-    /// Whether the operator manages this user now. If not, an object must adopt it.
+    /// Whether the operator manages this user now. If not, a `MetaStoreUser` must adopt the user
+    /// first.
     pub fn manages(&self, name: &str) -> bool {
         self.current().any(|entry| entry.name == name)
     }
@@ -75,8 +75,9 @@ impl ManagedUsers {
         Some(&entry.name)
     }
 
-    /// Whether an existing user's password may be replaced with a random one. That is only so if
-    /// the operator has created the user: someone else chose the password of an adopted user.
+    /// Whether an existing user's password may be replaced with a random one. This is only allowed
+    /// if the operator has created the user, because someone else chose the password of an adopted
+    /// user.
     pub fn may_generate_password(&self, name: &str) -> bool {
         let mut entries = self.current();
         entries.any(|entry| entry.name == name && entry.state == State::Created)
@@ -85,7 +86,8 @@ impl ManagedUsers {
     /// Records that the object with this UID manages a user, which may already exist.
     ///
     /// # Errors
-    /// Fails if the record is full even without the deleted users, the oldest of which make room.
+    /// Fails if the record is still full after the entries of all deleted users have been dropped.
+    /// Those entries are dropped as needed, oldest first.
     pub fn with_user(&self, name: &str, uid: &str, exists: bool) -> Result<Self, TooManyUsers> {
         let is_adopted = exists && !self.may_generate_password(name);
         let entry = Entry {

@@ -1,5 +1,5 @@
-//! What a backup store says about its backups. After the loss of a Kubernetes cluster, nothing else
-//! is left.
+//! Manifests, the files in a backup store that describe its backups. If the Kubernetes cluster is
+//! lost, they are the only remaining record of the backups.
 
 use jiff::Timestamp;
 use metastore_operator_api::ClusterSpec;

@@ -501,7 +501,7 @@ pub struct ProbeResponse {
     pub leader_id: u64,
     /// Whether it is a learner.
     pub is_learner: bool,
-    /// Whether it has found itself much slower than its peers.
+    /// Whether the member reports that it is much slower than its peers.
     pub is_slow: bool,
 
     /// Storage version.
@@ -601,7 +601,7 @@ pub struct BackupsObservation {
     pub last_revision: i64,
     /// The last verified backup with the cluster's current ID.
     pub last_verified: Option<BackupSummary>,
-    /// When the first backup after that one is due. May be in the past.
+    /// When the first backup after `last_verified` is due. May be in the past.
     pub last_verified_until: Option<Timestamp>,
     /// Name of a failed backup, if it is the newest one of its schedule.
     pub last_failed: Option<String>,

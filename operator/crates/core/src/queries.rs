@@ -127,10 +127,11 @@ pub(crate) fn prefer_follower<'a>(
     members.min_by_key(|member| leader.is_some() && member.recorded_id == leader)
 }
 
-/// Picks a healthy voter to take over leadership from `from`, preferring voters that are not slow,
-/// then those that run the desired Pod template, then the highest applied index.
+/// Picks a healthy voter to receive the leadership from `from`, preferring voters that are not
+/// slow, then those that run the desired Pod template, then the highest applied index.
 ///
-/// A member that is made leader while it is slow takes that as intended, and does not hand over.
+/// Slow voters come last because a member that receives the leadership while it is slow assumes
+/// that this was intended, and does not transfer the leadership away by itself.
 pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
     let observed = context.observed;
     voters(observed)
@@ -152,7 +153,7 @@ pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
 }
 
 /// Returns a leadership transfer away from this member, or `None` if it is not the leader or no
-/// healthy voter can take over.
+/// healthy voter can become the leader.
 pub(crate) fn transfer_leadership(context: &Context<'_>, from: u64) -> Option<Action> {
     if context.observed.leader_id() != Some(from) {
         return None;

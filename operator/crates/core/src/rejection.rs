@@ -90,8 +90,9 @@ fn bootstrap_backup_error(
         }
     };
 
-    // `latestOrEmpty` accepts any data. And once this object has served its data, `bootstrap` no
-    // longer matters: the name of its backup may have been reused.
+    // `latestOrEmpty` accepts any data. Also skip the check once the members have served under this
+    // MetaStoreCluster, because a newer backup may since have reused the name of the one in
+    // `bootstrap`.
     let persisted = persisted?;
     let accepts_any_data = spec
         .bootstrap

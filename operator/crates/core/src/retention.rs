@@ -21,8 +21,9 @@ pub struct RetentionCandidate {
     pub is_verified: bool,
 }
 
-/// Whether a backup was taken while the clock was ahead. Until that time comes, it would pass for
-/// the newest backup, so that every later one expired at once, and none were ever overdue.
+/// Whether a backup was taken while the clock was ahead. Such a backup must be ignored. Until its
+/// timestamp is reached, it would count as the newest backup, so later backups would expire at
+/// once, and backups would never be reported as overdue.
 pub fn is_from_the_future(taken_at: Timestamp, now: Timestamp) -> bool {
     // The replicas of the operator do not have exactly the same time.
     const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);

@@ -124,7 +124,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
             previous.state == state
                 || (is_still_failing && FAILING_STATES.contains(&previous.state))
         })
-        // A new template gets its full time again when the member's node returns.
+        // Restart the timeout of a new template when the member's node comes back.
         .filter(|previous| {
             previous.reason != Some(MemberReason::NodeDown)
                 || health.state != HealthState::TryingTemplate
@@ -805,7 +805,9 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
         None
     };
     match capacity {
-        // As after a restore: only a write raises the alarm. A mirror has its source's quota.
+        // The data can exceed the quota without a NOSPACE alarm, for example after a restore,
+        // because only a write raises the alarm. During a live migration, the quota of the source
+        // cluster applies instead.
         Some(capacity) if capacity.quota_used_percent >= 100 && !observed.is_mirroring() => {
             let message = format!(
                 "the data needs {}% of the quota, so writes will be rejected: raise config.quota \
@@ -850,7 +852,7 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
     }
 
     let is_late = |due: Timestamp| context.has_elapsed(due, BACKUP_GRACE);
-    // A history archive can replace a schedule that was deleted.
+    // A deleted schedule is not a problem if the cluster has a history archive instead.
     let expects_backups = backups.has_schedule || history.is_none();
     if expects_backups && backups.next_due.is_some_and(is_late) {
         let message = if backups.has_schedule {

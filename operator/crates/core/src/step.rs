@@ -20,7 +20,8 @@ const BUSY_INTERVAL: Duration = Duration::from_secs(2);
 /// Requeue interval while waiting for a user action or a timeout.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Reported while the Pods are ready but no member responds to the operator.
-pub(crate) const UNREACHABLE_MESSAGE: &str = "members are ready, but the operator cannot reach any: check its network access and certificate";
+pub(crate) const UNREACHABLE_MESSAGE: &str = "members are ready, but the operator cannot reach \
+    any: check its network access and certificate";
 
 /// The next action, and the new status.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,14 +36,14 @@ pub struct Decision {
     pub requeue_after: Duration,
     /// Whether another needed action was skipped because it is backing off.
     pub in_backoff: bool,
-    /// The Event to publish with the action, if that deals with real trouble.
+    /// The Event to publish with the action, if the action handles a failure.
     pub warning: Option<Warning>,
 }
 
 /// The reason and the message of a Warning Event.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Warning {
-    /// The reason of a condition, or one of those that only Events have.
+    /// A condition reason, or one of the reasons that are only used in Events.
     pub reason: String,
     /// What is wrong.
     pub note: String,
@@ -122,8 +123,9 @@ pub(crate) enum Scope {
     /// must not spread to the others. Restarting the leader would also abort a snapshot that it
     /// is sending to a learner.
     Members,
-    /// Restarts of members that are already down. No wait for another change blocks them, because
-    /// the old template may be why a member is down, and why that change cannot finish.
+    /// Restarts of members that are already down. A rule that is waiting for a membership change
+    /// does not block these restarts, because the old template may be the reason why the member is
+    /// down and why that change cannot finish.
     FailedMembers,
     /// Volume sizes.
     Volumes,

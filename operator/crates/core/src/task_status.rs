@@ -105,8 +105,8 @@ pub fn pending_task_status(
             // There is nothing left to do, so a deployment that includes this task must not fail.
             (result, Readiness::ready(reasons::ALREADY_STARTED, result))
         } else {
-            let result = "this task has already started, and is not known to have succeeded; check its \
-                          effect, and create a task with another name to run it again";
+            let result = "this task has already started, and is not known to have succeeded; check \
+                its effect, and create a task with another name to run it again";
             (result, Readiness::stalled(reasons::ALREADY_STARTED, result))
         };
         status.phase = JobPhase::Rejected;

@@ -36,7 +36,8 @@ pub(crate) struct Timeouts {
     /// How long a learner may take to catch up. A repair is as much work, so it gets the same time.
     pub(crate) catch_up: Duration,
     /// How long a running member may take to load the store. Members do not report their progress
-    /// with this or with a snapshot, so these two are generous deadlines of last resort.
+    /// while they load the store or receive a snapshot, so `load` and `copy` are generous upper
+    /// bounds.
     pub(crate) load: Duration,
     /// How long a running member may take to receive the store. At least `catch_up`.
     pub(crate) copy: Duration,
@@ -48,7 +49,7 @@ impl Timeouts {
         let unhealthy_after = policy.unhealthy_after.or(DEFAULT_UNHEALTHY_AFTER);
         let catch_up = policy.learner_stuck_after.or(DEFAULT_CATCH_UP_TIMEOUT);
 
-        // A timeout that the user has shortened holds at any size.
+        // If the user has set a timeout below its default, it does not grow with the store.
         let mebibytes = store_mebibytes(observed);
         let grow = |per_gib: Duration, is_shortened: bool| {
             per_gib.saturating_mul(if is_shortened { 0 } else { mebibytes }) / 1024

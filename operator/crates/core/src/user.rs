@@ -61,8 +61,8 @@ pub enum UserChange {
 }
 
 impl UserChange {
-    /// Whether this change takes access away, or is a part of narrowing a permission. Only such
-    /// changes are made while it is not certain who knows the user's password.
+    /// Whether this change takes access away, or is a part of narrowing a permission. While someone
+    /// else may still know the user's password, the operator makes only such changes.
     pub fn restricts(&self, observed: &UserObservation) -> bool {
         match self {
             Self::Revoke(_) | Self::RevokeRole(_) => true,
@@ -127,9 +127,9 @@ pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
         && !is_paused
 }
 
-/// Whether no MetaStoreUser may have this name: it is an administrator's, or the common name of a
-/// certificate that others hold, now or from an older operator. Case is ignored, because an issuer
-/// may change it.
+/// Whether this user name is reserved. That applies to the administrative users, and to the common
+/// names of the cluster's own certificates, including those that an older operator issued. Case is
+/// ignored, because an issuer may change it.
 fn is_reserved_user_name(name: &str, cluster: &str) -> bool {
     [
         "root",

@@ -1,4 +1,5 @@
-//! Decides what is real trouble, and so gets a Warning Event. Routine work never does.
+//! Decides which problems get a Warning Event. Routine operations, such as a rolling restart, never
+//! get one.
 
 use std::time::Duration;
 
@@ -18,8 +19,9 @@ const OUTAGE_GRACE: Duration = Duration::from_secs(60);
 /// A member may be down for this long, as during the reboot of its node.
 const MEMBER_DOWN_GRACE: Duration = Duration::from_secs(180);
 
-/// Records each outage that has outlasted its grace period, and adds to its message when it began.
-/// That change of the status triggers the Event, so no restart of the operator loses or repeats it.
+/// Adds each outage that has lasted longer than its grace period to `lasting_outages`, and appends
+/// its start time to the condition's message. This change of the status triggers the Warning Event,
+/// so the Event does not depend on state that a restart of the operator would lose.
 pub(crate) fn mark_lasting_outages(context: &Context<'_>, status: &mut ClusterStatus) {
     let down = status.members.iter();
     let down = down.filter(|member| member.state == MemberState::Unhealthy);
@@ -72,7 +74,7 @@ fn is_trouble(status: &ClusterStatus, condition: &Condition) -> bool {
     }
 }
 
-/// Returns a warning for each trouble that is in `status`, but was not in `previous`.
+/// Returns a warning for each problem that is in `status`, but was not in `previous`.
 pub fn new_warnings(previous: &ClusterStatus, status: &ClusterStatus) -> Vec<Warning> {
     let old = previous
         .conditions
@@ -93,7 +95,8 @@ pub fn new_warnings(previous: &ClusterStatus, status: &ClusterStatus) -> Vec<War
     warnings
 }
 
-/// Returns the warning for an action that deals with trouble which no condition shows afterwards.
+/// Returns the warning for an action that handles a problem which no condition will show
+/// afterwards.
 pub(crate) fn action_warning(context: &Context<'_>, action: &Action) -> Option<Warning> {
     let (reason, note) = match action {
         Action::RemoveMember { id, .. } => (reasons::MEMBER_FAILED, failed_member(context, *id)?),
@@ -129,7 +132,8 @@ fn failed_member(context: &Context<'_>, id: u64) -> Option<String> {
     Some(format!("{why}: removing the member, and {verb} its PVC"))
 }
 
-/// A missing CA is lost if the members have served with it. Otherwise, TLS is being turned on.
+/// Returns the warning's note if the Secret of a CA that the members have already used is missing.
+/// If they have never used the CA, it is only missing because TLS is being enabled.
 fn lost_ca(context: &Context<'_>) -> Option<String> {
     let observed = context.observed;
     let tls = good_spec(context.persisted)?.tls;

@@ -135,7 +135,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
     add_mirror_settings(cluster, &mut file);
 
     for (key, text) in &config.extra_config {
-        // Text stays text, even if it looks like JSON.
+        // Only typed keys are parsed. Other values stay strings, even if they look like JSON.
         let is_typed = TYPED_KEYS.iter().any(|it| it.keys.contains(&key.as_str()));
         let value = match serde_json::from_str::<Value>(text) {
             Ok(value) if is_typed => value,

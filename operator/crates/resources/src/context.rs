@@ -117,7 +117,7 @@ impl Cluster<'_> {
         schemes.map(|scheme| client_url(scheme, &host)).collect()
     }
 
-    /// The storage quota: the value in the spec, or a fifth of the smallest volume. During a write
+    /// The storage quota: the value in the spec, or 20% of the smallest volume. During a write
     /// burst, disk usage can grow to five times the quota.
     ///
     /// This uses a volume's actual size, since its storage class may not allow expansion. With too

@@ -30,8 +30,7 @@ use crate::shared::{ingress_policy, metrics_rule};
 const LOST_NODE_TOLERATION_SECONDS: i64 = 30;
 /// Deadline of an undo Job, so that its Pod cannot start long after the undo was requested.
 const UNDO_DEADLINE_SECONDS: i64 = 3600;
-/// Below this memory limit, the archiver's cache gets an eighth of the limit instead of its default
-/// size.
+/// Below this memory limit, the archiver's cache gets 1/8 of the limit instead of its default size.
 const LOW_MEMORY_BYTES: u64 = 1 << 30;
 /// Annotation with a hash of the archiver's Secrets, which it only reads at startup. A change
 /// restarts its Pods.

@@ -343,7 +343,7 @@ fn operator_pods(cluster: &Cluster<'_>) -> Option<NetworkPolicyPeer> {
 pub fn server_alt_names(cluster: &Cluster<'_>) -> Vec<String> {
     let mut alt_names = vec!["localhost".to_owned(), cluster.name.to_owned()];
     alt_names.extend(qualified_names(cluster, cluster.name));
-    // A warm standby connects to the headless Service, which also has members that are not ready.
+    // A warm standby connects to the headless Service, which also lists members that are not ready.
     alt_names.extend(qualified_names(cluster, &names::peer_service(cluster.name)));
     alt_names.extend(peer_alt_names(cluster));
     alt_names.extend(cluster.spec.tls.client.alt_names.iter().cloned());
@@ -439,7 +439,8 @@ fn client_certificate<'a>(
 }
 
 /// Builds the cert-manager Certificate of a user, whose Secret has the name and labels of
-/// `metadata`. Without cert-manager as the issuer, it has no spec, and serves to delete it.
+/// `metadata`. If cert-manager is not the issuer, the returned object has no spec, and is only
+/// useful for deleting the Certificate.
 ///
 /// cert-manager does not reissue a certificate when its issuer's CA changes, but it does when the
 /// subject changes. So the subject includes `ca_hash`, a hash of the CA that the cluster uses.

@@ -11,7 +11,8 @@ use object_store::ObjectStore;
 
 use crate::plugin::{Plugin, secret_value};
 
-/// The keys of a credentials Secret that are used on this machine. Others could name local files.
+/// The keys of a credentials Secret that are used on this machine. Other keys are ignored, because
+/// they could name local files.
 const CREDENTIAL_KEYS: [&str; 10] = [
     "AWS_REGION",
     "AWS_DEFAULT_REGION",
@@ -73,7 +74,8 @@ pub(crate) async fn open_store(
     location.open()
 }
 
-/// Checks that the author of a backup store has not chosen the host that gets the requests.
+/// Checks that it is safe to use this machine's credentials: whoever created the backup store must
+/// not be able to choose the host that receives them.
 fn check_host(location: &Location<'_>, is_endpoint_typed: bool) -> anyhow::Result<()> {
     if !is_endpoint_typed && !location.endpoint.is_empty() {
         bail!(

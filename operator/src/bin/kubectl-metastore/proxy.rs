@@ -47,7 +47,8 @@ fn from_environment(server: &Uri) -> Option<String> {
     let host = server.host()?.trim_matches(['[', ']']);
     let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
 
-    // The matcher knows no ports, and no `*.example.com`. Its `*` does not match IP addresses.
+    // Rewrite the entries that the matcher does not support: those with a port, `*.example.com`,
+    // and `*`, which it does not match against IP addresses.
     let port = format!(":{}", server.port_u16().unwrap_or(default_port));
     let exceptions = variable("NO_PROXY").unwrap_or_default();
     let exceptions = exceptions.split(',').map(|entry| {
@@ -59,7 +60,7 @@ fn from_environment(server: &Uri) -> Option<String> {
     });
     let exceptions = exceptions.collect::<Vec<_>>().join(",");
 
-    // It would also remove a password from the real URL.
+    // Give the matcher a placeholder URL, because it would strip a password from the real one.
     let matcher = Matcher::builder()
         .all("http://proxy")
         .no(exceptions)

@@ -116,8 +116,8 @@ async fn restore_to(plugin: &Plugin, options: &Options, to: &str) -> anyhow::Res
     }
 }
 
-/// Fails unless a cluster with this name would start from the backup. It would prefer any
-/// volumes that it finds.
+/// Fails if a cluster or PVCs with this name exist. A new cluster would start from those PVCs
+/// instead of from the backup.
 async fn check_name_is_unused(plugin: &Plugin, name: &str) -> anyhow::Result<()> {
     if plugin.clusters().get_opt(name).await?.is_some() {
         bail!("metastorecluster/{name} exists: choose another name, or restore with --in-place");

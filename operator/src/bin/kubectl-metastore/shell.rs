@@ -62,7 +62,8 @@ pub(crate) async fn run_connected(
         None => {
             let endpoint = &options[options.len() - 1].1;
             eprintln!(
-                "{name} is at {endpoint}. This shell's etcdctl and metastorectl connect to it. Type exit to leave."
+                "{name} is at {endpoint}. This shell's etcdctl and metastorectl connect to it. \
+                 Type exit to leave."
             );
             (shell.as_str(), &[][..])
         }
@@ -70,7 +71,8 @@ pub(crate) async fn run_connected(
 
     let mut child = Command::new(binary);
     child.args(arguments);
-    // The user's own credentials are for another cluster, and this one may be a tenant's.
+    // Credentials in the user's environment are meant for another cluster. Do not send them to this
+    // cluster, which may belong to an untrusted tenant.
     for option in ["USER", "PASSWORD", "AUTH_JWT_TOKEN", "CERT", "KEY"] {
         child.env_remove(format!("ETCDCTL_{option}"));
     }

@@ -36,7 +36,8 @@ pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<()>
     let dial = secrets.dial_options()?;
     let pod = pod_of_service(plugin, name).await?;
 
-    // Other users could connect to the TCP port of `kubectl port-forward`.
+    // Use a Unix socket in a private directory, because other users of this machine could connect
+    // to the TCP port of `kubectl port-forward`.
     let directory = tempfile::Builder::new()
         .permissions(Permissions::from_mode(0o700))
         .tempdir()?;

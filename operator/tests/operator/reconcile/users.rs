@@ -712,7 +712,7 @@ async fn status_says_why_no_certificate_can_be_issued() {
     }
 }
 
-/// The e2e part `cert-manager` has the real one.
+/// cert-manager is simulated here. The e2e part `cert-manager` tests with the real cert-manager.
 #[tokio::test]
 async fn cert_manager_issues_the_certificate_while_it_is_the_issuer() {
     let mut fixture = Fixture::with_certificate().await;

@@ -1,4 +1,4 @@
-//! Real trouble gives one Warning Event that names it, and routine work gives none.
+//! Each problem causes one Warning Event that describes it. Routine operations cause none.
 
 use metastore_proto::etcdserverpb as pb;
 

@@ -37,8 +37,10 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
             Scope::Cluster,
             "the cluster is being deleted; Kubernetes garbage-collects its child objects",
         ),
-        // A rejected cluster may never have used the data under its name. That can be what an
-        // earlier cluster has retained, and the rejection may advise deleting this object.
+        // Do not add the finalizer to a cluster whose spec is, or may still be, rejected. The
+        // existing volumes may have been retained from an earlier cluster with the same name, and
+        // the rejection may advise deleting this object. The finalizer would then delete that
+        // earlier cluster's data.
         (false, false) if context.rejection.is_some() || may_yet_be_rejected => return None,
         (false, present) if present != deletes_data => Step::act(
             set_finalizer(deletes_data),
@@ -100,8 +102,9 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
             || context.health_of(member).is_loading
     };
 
-    // A new spec does not move the reset to a second member, which could cost the quorum. A new
-    // Secret does, but only after the first member has had time to start.
+    // After a change to the spec, the reset stays on the same member, because restarting a second
+    // member could lose the quorum. After a change to the Secret, another member may be restarted,
+    // but only after the first member has had time to start.
     let restarting_member = observed.members.iter().find(|member| {
         let hash = &member.template_hash;
         let is_ready =
@@ -159,7 +162,8 @@ pub(crate) fn hibernate(context: &Context<'_>) -> Option<Step> {
         return None;
     }
 
-    // Left pending, the task would mistake the members' next start for a lost quorum.
+    // Reject a pending `recoverQuorum` task. Otherwise, it would mistake the members' next start
+    // for a lost quorum.
     let mut tasks = recovery_tasks(observed);
     if let Some((task, _)) = tasks.find(|(task, _)| task.status.phase == JobPhase::Pending) {
         let result = "the cluster is hibernated: set spec.hibernated to false first".to_owned();

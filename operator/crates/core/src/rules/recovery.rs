@@ -185,8 +185,9 @@ pub(crate) fn recreate_stateful_set(context: &Context<'_>) -> Option<Step> {
         ));
     }
 
-    // The PVC of a member that the operator removes goes before its StatefulSet. So someone else
-    // has probably put this one here, for example by restoring it, and it must not be deleted.
+    // When the operator removes a member, it deletes or retires the PVC before the StatefulSet. So
+    // someone else has probably created this PVC, for example by restoring it, and it must not be
+    // deleted.
     let action = Action::RetireClaim { name: name.clone() };
     let why = format!("{name} is not a member; its volume is kept");
     Some(Step::act(action, why))

@@ -241,7 +241,8 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
     }
 }
 
-/// Whether the seed is the only trace of the cluster, and cannot start where its Pod or volume is.
+/// Whether the seed can be replaced because its node is lost or drained. This requires that the
+/// cluster has no other member or PVC.
 fn has_lost_its_node(context: &Context<'_>, seed: &MemberObservation) -> bool {
     let observed = context.observed;
     let policy = &context.spec.recovery.member_replacement;

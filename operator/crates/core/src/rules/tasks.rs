@@ -31,7 +31,8 @@ pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
                 Action::EnableAuth,
                 "the operator's user is missing, or has a different password",
             )),
-            // The Accepted condition reports this. Attempts would block all later rules.
+            // The Accepted condition reports a password that is too long. Trying to set it would
+            // fail in every pass, and block all later rules.
             LoginState::RootPasswordChanged if context.observed.is_root_password_too_long => None,
             LoginState::RootPasswordChanged => Some(Step::act(
                 Action::SetRootPassword,

@@ -1,4 +1,5 @@
-//! A condition is true only on evidence. `simulation/` also checks conditions against its model.
+//! A condition is True only if the observation confirms it. `simulation/` also checks conditions
+//! against its model.
 
 use metastore_operator_api::BackupSummary;
 use metastore_operator_core::{
@@ -162,7 +163,7 @@ const PROBLEMS: &[Problem] = &[
     ),
 ];
 
-/// One problem must not hide another, and neither must an earlier status.
+/// A problem must not be hidden by another problem, or by an earlier status.
 #[test]
 fn no_combination_of_problems_is_reported_as_healthy() {
     assert_eq!(

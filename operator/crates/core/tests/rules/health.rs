@@ -99,7 +99,7 @@ fn template_is_rolled_back_if_the_replacement_loses_its_node_too() {
         fail_node(&mut observed);
         assert!(rolls_back(&spec, &observed));
 
-        // In a scale-out, this would be the first node that is lost.
+        // In a scale-out, no node has been lost before, so the template is not blamed.
         let mut growing = observed.clone();
         let smaller = healthy_cluster(1).0;
         growing.persisted.as_mut().unwrap().good_spec = serde_json::to_string(&smaller).ok();
@@ -121,7 +121,8 @@ fn template_is_rolled_back_if_the_replacement_cannot_run_with_it() {
         }
     }
 
-    // A learner that runs may be receiving a snapshot, so it gets all the time for that.
+    // A learner that runs may be receiving a snapshot, so it gets the longer timeout for catching
+    // up.
     for (minutes, expected) in [(59, false), (60, true)] {
         let (spec, mut observed) = with_silent_replacement(minutes * MINUTE);
         pod_mut(&mut observed, 1).running_since = Some(ago(minutes * MINUTE));

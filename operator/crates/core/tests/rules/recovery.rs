@@ -284,7 +284,8 @@ fn corrected_template_reaches_a_survivor_that_cannot_start() {
     );
     assert_waits(&spec, &observed);
 
-    // The retry of a bad template must not reach it, because nothing would roll that back.
+    // The survivor must not get a bad template when that template is retried, because nothing would
+    // roll it back.
     observed.desired_template_hash = "other".into();
     assert_waits(&spec, &observed);
 

@@ -86,7 +86,7 @@ fn image_pull_error_marks_the_template_bad_and_is_reported() {
     assert!(bad.message.contains(pull_error), "{}", bad.message);
 }
 
-/// A template can break the traffic between peers, and leave that from the operator intact.
+/// A template can break the traffic between peers, while the operator can still reach the member.
 #[test]
 fn member_that_responds_but_never_serves_is_rolled_back() {
     let cut_off_for = |seconds| {

@@ -4,7 +4,7 @@ use metastore_operator_core::new_warnings;
 
 use super::*;
 
-/// Reconciles every ten seconds for four minutes. Returns each warning with its second.
+/// Reconciles every ten seconds for four minutes. Returns each warning with its time in seconds.
 fn warnings(spec: &ClusterSpec, mut observed: Observation) -> Vec<String> {
     let mut all = Vec::new();
     for second in (0..240).step_by(10) {

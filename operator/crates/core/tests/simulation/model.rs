@@ -80,8 +80,8 @@ pub struct World {
     pub member_list: Vec<ListedMember>,
     pub leader: Option<u64>,
     pub bootstraps: u32,
-    /// First members that were replaced. What they bootstrapped does not count, since nothing
-    /// joins it.
+    /// First members that were replaced. The clusters that they bootstrapped do not count as a
+    /// second bootstrap, because no member joins them.
     former_seeds: Vec<String>,
     next_id: u64,
     next_name: u64,

@@ -1,4 +1,4 @@
-//! Taking access away depends on nothing else.
+//! Access is revoked even while other changes to the user fail.
 
 use super::*;
 
