@@ -68,7 +68,7 @@ metrics! {
         _ = gauge("etcd_server_version",
             "Always 1. The label is the version of etcd that this member is compatible with.").labels(&["server_version"]);
         _ = gauge("go_goroutines",
-            "Live async tasks, excluding those of consensus. Growth under a constant client load indicates a leak.");
+            "Live async tasks (the equivalent of goroutines), excluding those of Raft. Growth under a constant client load indicates a leak.");
         _ = gauge("go_threads", "Threads of the process.");
         _ = gauge("metastore_build_info", "The running build of MetaStore. Always 1.").labels(&["version", "git_sha"]);
         _ = gauge("os_fd_limit", "Maximum number of open file descriptors (`ulimit -n`).");
@@ -111,7 +111,7 @@ metrics! {
             "Requests by the API version that the client reports. Reveals old clients before an upgrade. Versions beyond the first 64 count as `other`.")
             .labels(&["type", "client_api_version"]);
         throttled_requests: IntCounterVec = counter("metastore_throttled_requests_total",
-            "Requests that waited over 100 ms for a resource (`delayed`), or failed with `too many requests` for lack of it (`rejected`). The log names the heaviest client.")
+            "Requests that overload protection has throttled. They either waited over 100 ms for the resource (`delayed`), or failed with `too many requests` because it was exhausted (`rejected`). The log names the client with the highest demand.")
             .labels(&["resource", "outcome"]);
         health_failures: IntCounter = counter("etcd_server_health_failures",
             "Requests for /health that found this member unhealthy.");
@@ -150,7 +150,7 @@ metrics! {
             "1 for each member of the cluster, this one included.").labels(&["Local", "Remote"]);
         _ = counter("etcd_network_peer_received_bytes_total", "Bytes received from a peer.").labels(&["From"]);
         peer_round_trip: HistogramVec = histogram("etcd_network_peer_round_trip_time_seconds", exponential(0.0001, 16),
-            "Round-trip time of a ping to a peer, measured twice a second, in seconds. No write is faster than the round trip to a quorum.")
+            "Round-trip time of a ping to a peer, in seconds. It is measured twice a second. No write is faster than the round trip to a quorum.")
             .labels(&["To"]);
         _ = counter("etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.").labels(&["To"]);
         _ = counter("etcd_network_peer_sent_failures_total",
@@ -199,27 +199,27 @@ metrics! {
             "Read index requests that timed out, failing their linearizable reads.");
         snapshot_apply_in_progress: IntGauge = gauge("etcd_server_snapshot_apply_in_progress_total",
             "1 while this member is installing a snapshot from the leader.");
-        _ = counter("metastore_entries_appended_total", "Entries appended to this member's log.");
+        _ = counter("metastore_entries_appended_total", "Entries appended to this member's Raft log.");
         linearizable_read_wait: Histogram = histogram("metastore_linearizable_read_wait_seconds", exponential(0.0001, 16),
             "Time that linearizable reads waited for the read index and for this member to catch up, in seconds.");
         _ = gauge("metastore_peer_append_round_trip_seconds",
             "Moving average of the time from an append or a heartbeat to its response, in seconds.").labels(&["To"]);
         _ = counter("metastore_peer_connections_rejected_total",
-            "Rejected peer connections: wrong cluster, removed member or wrong address.");
+            "Peer connections that this member has rejected, because of a wrong cluster ID, a removed member or a wrong address.");
         _ = gauge("metastore_peer_dial_failing",
-            "1 if the last attempt to open a connection to another member failed. If that member is also active, it is reached only over connections that it opens: check its peer URL, the firewall and the peer certificates.")
+            "1 if the last attempt to open a connection to another member failed. If etcd_network_active_peers is 1 for that member, it is reachable only over connections that it has opened itself: check its peer URL, the firewall and the peer certificates.")
             .labels(&["To"]);
         _ = counter("metastore_peer_entries_sent_total", "Entries sent to another member.").labels(&["To"]);
         _ = gauge("metastore_peer_match_lag_entries",
-            "Entries of this leader's log that another member has not acknowledged. Only on the leader.")
+            "Entries of the Raft log that another member has not acknowledged yet. Only the leader exports this metric.")
             .labels(&["To"]);
         _ = counter("metastore_read_index_rounds_total",
-            "Read index rounds. Concurrent linearizable reads share one.");
+            "Read index rounds. Concurrent linearizable reads share a round.");
         slow_member: IntGaugeVec = gauge("metastore_slow_member",
-            "1 while this member is much slower than its peers. `peer_delay`: it is starved of CPU, or its links are slow. `storage`: its disk has stalled, and it has let its clients go. The log has the evidence.")
+            "1 while this member is much slower than its peers. With the reason `peer_delay`, the member is starved of CPU or its network links are slow. With `storage`, its disk has stalled, and it has stopped serving clients. The member's log has the measurements.")
             .labels(&["reason"]);
         slow_leader_transfers: IntCounter = counter("metastore_slow_leader_transfers_total",
-            "How often this member has handed over the leadership because it was slow.");
+            "Leadership transfers that this member has made because it was slow.");
     }
     "Log, engine and snapshots" {
         snapshot_save: Histogram = histogram("etcd_debugging_snap_save_total_duration_seconds", exponential(0.001, 14),
@@ -233,17 +233,17 @@ metrics! {
         defragmentation_in_progress: IntGauge = gauge("etcd_disk_defrag_inflight",
             "1 while this member is being defragmented.");
         log_sync: Histogram = histogram("etcd_disk_wal_fsync_duration_seconds", exponential(0.001, 14),
-            "Time to sync the log to disk, in seconds. Every write waits until a quorum has synced, so check this first when writes are slow.");
+            "Time to sync the Raft log to disk, in seconds. Every write waits until a quorum has synced, so check this first when writes are slow.");
         log_write_bytes: IntGauge = gauge("etcd_disk_wal_write_bytes_total",
-            "Bytes written to the log since startup.");
+            "Bytes written to the Raft log since startup.");
         log_write: Histogram = histogram("etcd_disk_wal_write_duration_seconds", exponential(0.001, 14),
-            "Time to write a batch of entries into the log before it is synced, in seconds.");
+            "Time to write a batch of entries to the Raft log, not including the sync, in seconds.");
         received_snapshot_install: Histogram = histogram("etcd_snap_db_save_total_duration_seconds", exponential(0.1, 10),
             "Time to install a snapshot that came from the leader, in seconds.");
         snapshot_flush: Histogram = histogram("etcd_snap_fsync_duration_seconds", exponential(0.001, 14),
             "Time to flush the storage engine before a snapshot is built, in seconds.");
         log_segments_started: IntCounter = counter("metastore_log_segments_started_total",
-            "WAL segments started.");
+            "Segment files that the Raft log has started.");
         log_sync_records: Histogram = histogram("metastore_log_sync_records", exponential(1.0, 12),
             "Records made durable by one log sync (the group commit size).");
         _ = counter("metastore_snapshots_built_total", "Snapshots built on this member.");
@@ -258,9 +258,9 @@ metrics! {
         _ = counter("metastore_storage_repairs_total",
             "Repairs that this member has started. Survives restarts.");
         _ = gauge("metastore_scrub_last_success_timestamp_seconds",
-            "When the last complete, clean scrub finished, in seconds since the Unix epoch. Survives restarts. 0: never.");
+            "When the last scrub (a verification of all checksums on disk) finished without finding corruption, in seconds since the Unix epoch. Survives restarts. 0: never.");
         scrub_bytes: IntCounter = counter("metastore_scrub_read_bytes_total",
-            "Bytes of rows and log records that scrubs have verified.");
+            "Bytes of the store and the Raft log whose checksums have been verified by scrubs.");
         snapshots_rejected: IntCounter = counter("metastore_snapshots_rejected_total",
             "Received snapshots that failed their verification. Either the sender's disk or this member's is failing.");
         hash_mismatches: IntCounter = counter("metastore_hash_mismatches_total",
@@ -309,13 +309,13 @@ metrics! {
         _ = gauge("metastore_mirror_stalled",
             "1: the mirror is not keeping up with the source cluster, so writes and linearizable reads fail. 0: it is keeping up, or this member is not mirroring.");
         _ = gauge("metastore_apply_backlog_entries",
-            "Entries that are committed and not yet applied on this member. At 5000, new requests are rejected.");
+            "Entries that are committed and not yet applied on this member. Above 5000, new requests are rejected.");
         _ = gauge("metastore_disk_free_bytes",
             "Free bytes on the data disk or the WAL disk, whichever has less. A member exits when its disk is full.");
         _ = gauge("metastore_disk_size_bytes",
             "Size of the disk that metastore_disk_free_bytes refers to, in bytes, excluding the space reserved for root.");
         apply_batch_entries: Histogram = histogram("metastore_apply_batch_entries", exponential(1.0, 10),
-            "Entries that the apply thread executed as one batch.");
+            "Raft log entries that were applied as one batch.");
     }
     "Watches" {
         watch_events: IntCounter = counter("etcd_debugging_mvcc_events_total",
@@ -327,14 +327,14 @@ metrics! {
         _ = gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams. One stream can carry many watchers.");
         _ = gauge("etcd_debugging_mvcc_watcher_total", "Watchers on all streams.");
         watch_control_frame: Histogram = histogram("etcd_debugging_server_watch_send_loop_control_stream_duration_seconds", exponential(0.001, 14),
-            "Time to encode one frame of watch responses without events, in seconds.");
+            "Time to encode a batch of watch responses that have no events, such as progress notifications, in seconds.");
         watch_progress: Histogram = histogram("etcd_debugging_server_watch_send_loop_progress_duration_seconds", exponential(0.001, 14),
             "Time to send all progress notifications that were due at once, in seconds.");
         watch_frame_per_event: Histogram = histogram("etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", exponential(0.001, 14),
-            "Time to encode one frame of events, divided by the number of events, in seconds.");
+            "Time to encode a batch of watch responses, divided by the number of its events, in seconds.");
         watch_frame: Histogram = histogram("etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", exponential(0.001, 14),
-            "Time to encode one frame of events, in seconds.");
-        _ = gauge("metastore_watch_inbox_bytes", "Bytes queued between the apply thread and the watch hub.");
+            "Time to encode a batch of watch responses with events, in seconds.");
+        _ = gauge("metastore_watch_inbox_bytes", "Bytes of events that have been applied, and are waiting to be dispatched to watchers.");
         _ = gauge("metastore_watch_queued_bytes", "Bytes queued for watch clients.");
         _ = gauge("metastore_watch_recent_bytes", "Bytes of recent events cached for slightly lagging watchers.");
         _ = counter("metastore_watch_responses_total", "Responses with events that were queued for watchers.");
@@ -361,7 +361,7 @@ metrics! {
             "When a certificate that the member has loaded expires, in seconds since the Unix epoch. `index` is its position in the file, from 0. `role` is `own` if the member presents it, `issuer` for a trusted CA that has signed such a certificate, and `trusted` for any other trusted CA.")
             .labels(&["file", "index", "role", "subject"]);
         _ = gauge("metastore_certificate_not_before_timestamp_seconds",
-            "When that certificate's validity period starts, in seconds since the Unix epoch.")
+            "When a certificate that the member has loaded becomes valid, in seconds since the Unix epoch. The labels are those of metastore_certificate_expiration_timestamp_seconds.")
             .labels(&["file", "index", "role", "subject"]);
     }
 }
@@ -374,7 +374,8 @@ pub fn reference_page() -> String {
 
 # Metrics
 
-What `/metrics` on the client port shows, in Prometheus' text format. Metrics that begin with `metastore_` are our own.
+This page lists the metrics that a member serves at `/metrics` on its client port, in Prometheus' text format.
+Metrics that begin with `metastore_` are specific to MetaStore.
 All others have the name, type, labels and buckets that they have in etcd 3.7, so dashboards and alerts for etcd keep
 working. The last column is also the `# HELP` line.
 [User guide](../guides/user-guide.md#monitoring) · [dashboard and alerts](../operations/monitoring.md)
