@@ -1,4 +1,5 @@
-//! Admission checks, limits, metrics and slow-request logging that wrap every call.
+//! Admission checks, limits, metrics and slow-request logging that wrap every call. The limits
+//! themselves are in the `throttle` module.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -164,14 +165,15 @@ impl Services {
         Ok((message, memory.into_permit()))
     }
 
-    /// Reserves memory for the largest gRPC message of `body`. The body fails with
-    /// `too many requests` if there is none.
+    /// Reserves memory for the largest gRPC message of `body`, as its bytes arrive. The body fails
+    /// with `too many requests` if the memory runs out.
     pub fn meter_messages(&self, body: RequestBody, remote: Option<SocketAddr>) -> RequestBody {
         self.throttle().meter_messages(body, remote)
     }
 
-    /// Reserves memory for an HTTP request, and for the response that `handler` converts from that
-    /// of an RPC.
+    /// Runs `handler` with memory reserved for its HTTP request. If the handler converts the
+    /// response of an RPC, that response's memory stays reserved until the HTTP response has been
+    /// sent.
     pub async fn throttle_http<F: Future<Output = HttpResponse>>(
         &self,
         mut request: Request<RequestBody>,
@@ -181,10 +183,11 @@ impl Services {
             .extensions()
             .get::<ClientAddress>()
             .map(|address| address.0);
-        // Base64 makes the largest request a third larger. Handlers do not buffer much more.
+        // Handlers buffer little more than the largest request in base64.
         let bytes_max = BASE64_EXPANSION.of(self.options().receive_bytes_max as u64);
         let size = request.body().size_hint().exact();
-        // A stranger's announcement reserves little.
+        // `Content-Length` is cheap to forge. For unauthenticated clients, trust it only if it is
+        // small, and otherwise reserve only the bytes received.
         let size = size.filter(|size| {
             *size <= CALL_BYTES || self.is_authenticated(request.headers(), request.extensions())
         });
@@ -240,8 +243,8 @@ impl ConnectionLimits for Services {
     }
 }
 
-/// Drops a rejected request. Receiving a large one is itself expensive, so this also makes its
-/// client back off.
+/// Reads and drops the body of a rejected request. Even that is expensive for a large request, so
+/// its error is delayed, which slows down a client that retries at once.
 async fn discard(body: Announced, headers: &HeaderMap) {
     let is_large = body.message_bytes >= BACKOFF_BYTES_MIN;
     body.discard().await;
@@ -252,7 +255,8 @@ async fn discard(body: Announced, headers: &HeaderMap) {
     }
 }
 
-/// Releases the memory of an HTTP handler's previous call, which must not wait while it holds any.
+/// Releases the response memory of an HTTP handler's previous call. The next call may have to wait
+/// for memory, and could deadlock if the handler still held some.
 fn clear_response_slot(extensions: &Extensions) {
     if let Some(slot) = extensions.get::<ResponseSlot>() {
         slot.0.lock().take();
@@ -278,7 +282,7 @@ pub struct Call {
     pub headers: HeaderMap,
     /// Request extensions: the client's address and certificate.
     pub extensions: Extensions,
-    /// The memory of the request, and of a response that no read has reserved memory for.
+    /// The memory of the request. It also covers the response, unless `response_memory` does.
     request_memory: Permit,
     response_memory: Mutex<Option<Permit>>,
     request_bytes: u64,
@@ -410,7 +414,8 @@ impl Call {
         Ok(response)
     }
 
-    /// Proposes a write once it is its turn. `cost` describes `proposal`.
+    /// Waits for the write's turn, proposes it, and returns its result. `cost` is the cost of
+    /// `proposal`.
     pub(crate) async fn propose<P: Proposal>(
         &self,
         cost: WriteCost,
@@ -495,7 +500,7 @@ pub struct StreamCall {
     pub remote: Option<SocketAddr>,
     /// The audit line for opening a server-streaming call.
     pub opening: Audit,
-    /// The memory of the stream. A handler grows it for what it keeps.
+    /// The memory of the stream. A handler grows this permit to cover the data that it keeps.
     pub(crate) memory: Arc<Mutex<Permit>>,
     policy: RpcPolicy,
     caller: Caller,
@@ -546,7 +551,7 @@ impl StreamCall {
         })
     }
 
-    /// The client, as if its next request had just arrived.
+    /// Returns the client, with timing as if a new request had just arrived.
     pub(crate) fn client(&self) -> Client<'_> {
         let Self {
             services,
@@ -587,7 +592,8 @@ impl StreamCall {
         self.interrupted_by(Drain::ExceptKeepAlives)
     }
 
-    /// Like [`Self::interrupted`], but outlasts a drain of less than `streams`.
+    /// Like [`Self::interrupted`], but the stream ends only on a drain that includes at least
+    /// `streams`. For example, with `Drain::All`, a keep-alive stream outlives the other streams.
     pub fn interrupted_by(&self, streams: Drain) -> BoxFuture<'static, EtcdError> {
         let replication = &self.member().replication;
         let drained = replication.wait_for_drain(streams);

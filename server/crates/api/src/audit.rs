@@ -1,7 +1,8 @@
 //! Collects the audit line of a call. `docs/operations/audit-log.md` describes the fields.
 //!
-//! Each call has one line, even if it makes further calls in this process. An RPC such as Lock
-//! hides its inner calls, and an HTTP request is described by the most significant of them.
+//! Each client request gets one line, even if it makes further in-process calls. An RPC such as
+//! Lock is logged without its inner calls. The line of an HTTP request describes the most
+//! significant of its inner calls.
 
 mod subject;
 
@@ -40,19 +41,20 @@ const INDETERMINATE_ERRORS: [EtcdError; 6] = [
     EtcdError::Canceled,
     EtcdError::DeadlineExceeded,
 ];
-/// The RPCs at the level `writes` that do not go on once their client has given up.
+/// The RPCs at the audit level `writes` that stop when their client cancels them. The other writes
+/// continue in the background: see [`outlive_client`].
 const ENDED_IF_CANCELLED: [&Rpc; 3] = [&rpc::LOCK, &rpc::CAMPAIGN, &rpc::AUTHENTICATE];
 
-/// What a call has done.
+/// Whether a call has taken effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Succeeded,
-    /// It has certainly changed nothing.
+    /// The call has certainly changed nothing.
     Failed,
     Unknown,
 }
 
-/// Request extension that says what has made an in-process call.
+/// Request extension that identifies the origin of an in-process call.
 #[derive(Clone)]
 pub(crate) enum Parent {
     /// The JSON gateway, which makes exactly one call for each request.
@@ -78,7 +80,8 @@ impl Services {
         self.options().audit_level >= Some(level)
     }
 
-    /// Whether a call at this level could end up in the log. Only authentication denies calls.
+    /// Whether a call at this level could end up in the log. Denied calls and mass deletions are
+    /// logged at every level, but a call can be denied only while authentication is enabled.
     fn may_log(&self, level: AuditLevel, may_delete_many: bool) -> bool {
         let may_be_denied = || self.member().keyspace.auth().is_enabled();
         self.logs(level) || self.logs(AuditLevel::Admin) && (may_delete_many || may_be_denied())
@@ -138,7 +141,7 @@ pub(crate) struct Line {
     subject: Subject,
     may_delete_many: bool,
     revision: Option<i64>,
-    /// Whether a write of keys was let through to be proposed, once that is decided.
+    /// Whether overload protection admitted the write. `None` until that is decided.
     is_admitted: Option<bool>,
     /// Whether a Lock or Campaign may have written its key, which it deletes again if it fails.
     may_have_queued: bool,
@@ -194,7 +197,7 @@ impl Line {
             Some(status) if status.code() == Code::Ok => return Outcome::Succeeded,
             _ if self.may_have_queued => return Outcome::Unknown,
             _ if self.is_admitted == Some(false) => false,
-            // Such as an error of the source cluster, while this one mirrors it.
+            // An unrecognized error may come from the source cluster of a live migration.
             Some(status) if logged_code(status) == Code::Unknown => {
                 self.is_admitted.is_some() && EtcdError::from_text(status.message()).is_none()
             }
@@ -202,7 +205,8 @@ impl Line {
             None => !self.is_ended_if_cancelled(),
         };
 
-        // Otherwise anyone could write lines without a limit, by cancelling calls.
+        // Only a client that may have had permission gets the outcome `unknown`. Such lines have no
+        // rate limit, so anyone could otherwise flood the log by cancelling calls.
         let auth = self.caller.services.member().keyspace.auth().state();
         let identity = user.map(|name| Identity {
             username: Arc::clone(name),
@@ -221,7 +225,8 @@ impl Line {
         }
     }
 
-    /// Writes the line if it is due. `http_status` is the response to an HTTP request.
+    /// Writes the line if the audit level requires it. `http_status` is the status of the response
+    /// to an HTTP request.
     fn write(&mut self, http_status: Option<&Status>) {
         if std::mem::replace(&mut self.is_written, true) {
             return;
@@ -246,7 +251,7 @@ impl Line {
 
         let user = self.user.take().or_else(|| self.caller.user());
         let outcome = match self.outcome(user.as_ref()) {
-            // Such as a conditional request over HTTP.
+            // The RPC succeeded but the HTTP request failed, for example because of `If-Match`.
             Outcome::Succeeded if has_failed && !self.subject.has_changed_keys() => Outcome::Failed,
             outcome => outcome,
         };
@@ -254,7 +259,7 @@ impl Line {
             return;
         }
 
-        // The name of a failed login is not verified.
+        // Anyone can claim a name in a failed login, so do not charge that name's rate limit.
         let name = if is_failed_login { None } else { user.clone() };
         let is_anonymous_read = user.is_none()
             && self.level == AuditLevel::Reads
@@ -314,8 +319,9 @@ impl Line {
     }
 }
 
-/// The code that says best what has happened. The Lock and Election services keep only the text of
-/// an error, and etcd reports missing credentials as an invalid argument.
+/// Returns the gRPC code for the audit line, which can be more precise than the one that the client
+/// gets. The Lock and Election services keep only the text of an error, and etcd reports missing
+/// credentials as an invalid argument.
 fn logged_code(status: &Status) -> Code {
     if status.code() == Code::Ok {
         return Code::Ok;
@@ -327,8 +333,8 @@ fn logged_code(status: &Status) -> Code {
     }
 }
 
-/// Runs a call. If its client gives up, the call goes on in the background until its outcome is
-/// known, so that its line can say what has happened.
+/// Runs a call. If its client cancels it, the call continues in the background until its outcome is
+/// known, so that the audit line can report that outcome.
 pub(crate) async fn outlive_client<T: Send + 'static>(call: BoxFuture<'static, T>) -> T {
     struct Unfinished<T: Send + 'static>(Option<BoxFuture<'static, T>>);
 
@@ -359,7 +365,7 @@ impl Drop for Line {
 #[derive(Clone, Default)]
 pub struct Audit {
     line: Option<Arc<Mutex<Line>>>,
-    /// Whether the line is that of the HTTP request that has made this call.
+    /// Whether the line belongs to the HTTP request that made this call.
     is_borrowed: bool,
 }
 
@@ -426,7 +432,8 @@ impl Audit {
         }
     }
 
-    /// Begins the line of an HTTP request. The calls that are made with its extensions describe it.
+    /// Begins the line of an HTTP request. The in-process calls that are made with the request's
+    /// extensions fill in the line.
     pub fn for_http<B>(
         services: &Services,
         level: Option<AuditLevel>,
@@ -435,7 +442,8 @@ impl Audit {
         let Some(level) = level else {
             return Self::default();
         };
-        // A request may turn out to be a write.
+        // Whatever its `level`, the request may turn out to be a write or to be denied. So skip the
+        // line only if the audit log is off.
         if !services.logs(AuditLevel::Admin) {
             return Self::default();
         }
@@ -475,8 +483,9 @@ impl Audit {
         }
     }
 
-    /// Runs the transaction with which a Lock or Campaign writes `key`. Unless that is rejected,
-    /// a later failure or cancellation does not mean that nothing has changed.
+    /// Runs the transaction with which a Lock or Campaign writes `key`. Unless the transaction
+    /// fails, the key may exist afterwards, so a later failure or cancellation has an unknown
+    /// outcome.
     pub(crate) async fn record_queueing<T>(
         &self,
         key: &[u8],
@@ -486,7 +495,8 @@ impl Audit {
             return txn.await;
         };
 
-        // Without the permission, cancelling must not be a way around the rate limit.
+        // A client that may not write the key cannot have changed anything. Its cancelled calls
+        // must stay subject to the rate limit for failures.
         {
             let mut line = line.lock();
             let auth = line.caller.services.member().keyspace.auth().state();

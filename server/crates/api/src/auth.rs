@@ -85,7 +85,8 @@ pub async fn authenticate(
 ) -> Result<AuthenticateResponse, Status> {
     let _login = call.client().acquire(Resource::Logins, 1).await?;
     let (token, revision) = match call.keyspace().authenticate(&name, &password).await {
-        // clientv3 drops the code of an error whose text it knows, and then ends its watches.
+        // Avoid etcd's text for this error. clientv3 would recognize it, drop the code
+        // `Unavailable`, and then end its watches instead of retrying.
         Err(RequestError::Etcd(EtcdError::Stopped)) => {
             return Err(Status::unavailable("the member is stopping"));
         }

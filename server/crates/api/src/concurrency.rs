@@ -315,7 +315,8 @@ pub struct WaiterGuard {
 impl WaiterGuard {
     /// Creates a guard that executes `request` on drop, unless [`WaiterGuard::disarm`] is called.
     pub fn new(session: &Session, request: TxnRequest) -> Self {
-        // The wait may fail because the client is throttled. Its key must go all the same.
+        // The wait may fail because the client is throttled. The key must be deleted even then, so
+        // the deletion is exempt from throttling.
         let caller = session
             .caller
             .clone()
@@ -338,7 +339,8 @@ impl WaiterGuard {
             return cause;
         };
         match self.session.txn(request).await {
-            // `cause` would promise that the call has had no effect.
+            // `too many requests` promises that the call has had no effect, but the key may still
+            // exist.
             Err(_) if is_throttled(&cause) => Status::unknown(KEY_MAY_REMAIN),
             _ => cause,
         }

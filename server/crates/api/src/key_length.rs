@@ -61,8 +61,8 @@ async fn find_long_new_key(
 ) -> Result<Option<usize>, RequestError> {
     let keyspace = call.keyspace();
 
-    // A lagging member would take an existing key for a new one, and reject its update. While this
-    // cluster is a mirror, its source decides which writes it accepts.
+    // Catch up first: a lagging member would mistake an existing key for a new one, and reject its
+    // update. During a live migration, the source cluster decides which writes it accepts.
     if !keyspace.linearize_unless_mirroring().await? {
         return Ok(None);
     }
@@ -78,7 +78,8 @@ async fn find_long_new_key(
         move |budget: &ReadBudget<'_>| reader.try_find_long_new_key(&request, bytes_max, budget);
     let (length, _memory) = call.client().read(ReadKind::Range, read).await?;
 
-    // A write that goes on has its permissions checked again when it is applied.
+    // Only a rejection needs this check. An accepted write has its permissions checked again when
+    // it is applied.
     if length.is_some() {
         keyspace.check_auth_unchanged(identity.as_ref())?;
     }

@@ -31,7 +31,7 @@ use crate::throttle::{Fraction, ReadKind, Resource, STREAM_BYTES, WriteCost};
 
 /// Keys in the first chunk of a stream; etcd's `initialStreamChunkLimit`.
 const FIRST_CHUNK_KEYS: usize = 10;
-/// The size of chunks while many streams use memory.
+/// The intended size of a chunk while the stream memory pool is busy.
 const SMALL_CHUNK_BYTES: usize = 64 << 10;
 /// A chunk may be up to twice as large as intended, and still counts as small.
 const SMALL_CHUNK_BYTES_MAX: u64 = 2 * SMALL_CHUNK_BYTES as u64;
@@ -369,8 +369,8 @@ fn first_chunk_keys(request: &RangeRequest) -> usize {
 
 /// Reads the next chunk. If the stream cannot get the memory for it, `keys` is reduced.
 ///
-/// A client may read its streams in any order, so an unread chunk must not make others wait. It
-/// counts as the stream's own memory instead.
+/// A client may read its streams in any order, so an unread chunk must not make other reads wait
+/// for response memory. It counts as stream memory instead.
 async fn read_chunk(
     call: &StreamCall,
     cursor: &mut RangeCursor,

@@ -213,8 +213,9 @@ fn read_batch(
     (batch, None)
 }
 
-/// A member that has withdrawn renews leases only while that is quick. If it has lost track of the
-/// leader, the client must find another member before its leases expire.
+/// Renews a batch of leases. A member that has stopped serving clients still renews leases, but
+/// gives up on a batch after one election timeout. It may have lost contact with the leader, and
+/// the client must then find another member before its leases expire.
 async fn renew_or_give_up(
     call: &StreamCall,
     batch: Vec<LeaseKeepAliveRequest>,

@@ -83,7 +83,7 @@ async fn wait_for_lock(
             }
             Ok(response.header)
         }
-        // The key is that of an earlier call, which may hold the lock by now.
+        // Keep the key: an earlier call created it, and may hold the lock by now.
         Err(status) if !created_key && is_throttled(&status) => {
             guard.disarm();
             Err(status)

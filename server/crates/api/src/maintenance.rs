@@ -50,8 +50,8 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
 pub async fn status(call: &Call, request: StatusRequest) -> Result<StatusResponse, Status> {
     let is_forwarded = ![0, call.member().replication.member_id.0].contains(&request.member);
     let mut response = match call.member().member_status(MemberId(request.member)).await {
-        // A peer that is down is no failure of this member. Our alerts and etcd's count `Unknown`
-        // and `Unavailable` as one.
+        // A peer that is down is not a failure of this member. Use `Aborted`, because our alerts
+        // and etcd's count `Unknown` and `Unavailable` as failed requests.
         Err(RequestError::Unknown(text)) if is_forwarded => return Err(Status::aborted(text)),
         result => result?,
     };

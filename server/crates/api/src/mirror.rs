@@ -27,7 +27,8 @@ pub async fn status(
     request: MirrorStatusRequest,
 ) -> Result<MirrorStatusResponse, Status> {
     let keyspace = call.keyspace();
-    // Read before the stage, so that a rollback that completes in between shows in one of them.
+    // Read the rollback's progress before the stage. If the rollback completes in between, the
+    // response then shows at least one of the two.
     let mirror = call.services().mirror();
     let rollback = mirror.and_then(|mirror| mirror.rollback_progress());
     let record = keyspace.mirror().record();

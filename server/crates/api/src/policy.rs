@@ -1,4 +1,5 @@
-//! The columns of the [route table](crate::routes), and the credentials that they are applied to.
+//! The types of the columns in the [route table](crate::routes), and the extraction of a request's
+//! credentials.
 
 use http::{Extensions, HeaderMap};
 use metastore_grpc::Rpc;
@@ -56,8 +57,8 @@ pub struct Flags {
 }
 
 impl Flags {
-    /// Whether routes with this flag are served. The flag that keeps keys off etcd's HTTP port does
-    /// the same for the routes that only MetaStore has.
+    /// Whether routes with this flag are served. In etcd, turning off the gateway makes keys
+    /// unreachable over HTTP, so here it also turns off the plain HTTP API and the web UI.
     pub const fn enable(self, flag: Flag) -> bool {
         match flag {
             Flag::Always => true,
@@ -78,16 +79,16 @@ pub enum Callers {
     Users,
     /// Users with the role `root`.
     Admins,
-    /// Those whom the rules of `metastore-auth` permit, as the text says. The rules run when the
-    /// request is read or applied, because they depend on it, or because etcd reports other errors
-    /// first.
+    /// Clients that the rules of `metastore-auth` permit. The text describes them for
+    /// `SECURITY.md`. These rules do not run before the handler, but when the request is served or
+    /// applied, because they depend on its content or because etcd reports other errors first.
     Permitted(&'static str),
-    /// Those who may call the RPCs that the handler calls on their behalf.
+    /// Clients that may call the RPCs that the handler calls on their behalf.
     Delegated,
 }
 
 impl Callers {
-    /// Makes the check that is due before the handler runs.
+    /// Checks the client's permission, if that can be done before the handler runs.
     pub(crate) async fn admit(
         self,
         keyspace: &Keyspace,

@@ -51,7 +51,8 @@ pub enum Handler {
 
 /// A row of the table.
 pub struct Route {
-    /// The path. A final `*` matches any rest. A query must be the first parameter of the request.
+    /// The path. A final `*` matches any suffix. If the path has a query parameter, it must be the
+    /// first parameter of the request.
     pub path: &'static str,
     /// Where the route is served.
     pub listeners: &'static [Listener],
@@ -242,7 +243,8 @@ pub static ROUTES: &[Route] = &[
     rpc!(unary RESIGN, voters_only, Delegated, WRITES => election::resign),
 
     // Path, listeners, flag, callers, audit level, handler.
-    // The web UI's data has the path at which etcd shows the same, so a proxy's rules cover it.
+    // The web UI's data is served under the paths where etcd serves the same information, so that a
+    // reverse proxy's access rules for those paths also cover it.
     http("/v3/cluster/member/list?view=recent", &[Http], Flag::Ui, Anyone, READS, Handler::Endpoint(Endpoint::Recent)).early(),
     http("/v3/kv/range?view=prefixes", &[Http], Flag::Ui, Permitted(READER), READS, Handler::Endpoint(Endpoint::Prefixes)),
     http("/v3/kv/range?view=names", &[Http], Flag::Ui, Permitted(READER), READS, Handler::Endpoint(Endpoint::Names)),

@@ -27,9 +27,9 @@ const CHUNK_BYTES: usize = 32 * 1024;
 /// Messages are handed to the connection in batches, to save thread wakeups. The channel holds only
 /// one batch, so a slow client slows down the export.
 const BATCH_MESSAGES: usize = 8;
-/// While the export measures the file, the client gets a progress message this often, so that its
-/// idle timeout does not expire. More often would be worse: Go's `bufio.Reader` gives up after 100
-/// reads without data.
+/// While the export calculates the size of the file, the client gets a message without data at this
+/// interval, so that its idle timeout does not expire. The interval must not be much shorter,
+/// because Go's `bufio.Reader` gives up after 100 reads without data.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Streams a snapshot of the engine's current state, labelled with this storage version. Dropping
@@ -59,7 +59,7 @@ pub fn snapshot_stream(
         }
     });
 
-    // An export that was given up must not look like a complete one.
+    // An aborted export must end with an error, so that it does not look complete.
     let end = futures::stream::once(async move { was_complete.load(Ordering::Acquire) });
     let failure = end
         .filter(|is_complete| ready(!is_complete))
@@ -134,7 +134,8 @@ impl Sender {
         tokio::runtime::Handle::current().block_on(self.send_batch(batch))
     }
 
-    /// Fails if the client is gone, or if it has stopped reading while another one waits.
+    /// Fails if the client is gone, or if it has stopped reading while another client is waiting to
+    /// download a snapshot.
     async fn send_batch(&self, batch: Batch) -> io::Result<()> {
         let mut send = pin!(self.messages.send(batch));
         loop {

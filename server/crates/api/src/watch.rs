@@ -41,7 +41,7 @@ const SHARED_EVENTS_BYTES_MIN: usize = 8 * 1024;
 /// make puts about 5% costlier.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The memory of a watch besides its keys.
+/// The fixed memory cost of a watch, not counting its keys.
 const WATCH_BYTES: u64 = 384;
 /// Converting events to JSON for an HTTP client takes this many times their size.
 const CONVERSION_FACTOR: u64 = 2;
@@ -51,7 +51,8 @@ const TOO_MANY_WATCHES: &str =
     "rpc error: code = ResourceExhausted desc = etcdserver: too many requests";
 
 /// The error of a stream that the hub has evicted in the middle of a response.
-const EVICTED: &str = "the watch was ended: it was not being read while memory was short";
+const EVICTED: &str = "the member ended this watch stream, because the client was not reading it \
+                       and memory was low";
 
 /// Handles a bidirectional `Watch.Watch` stream.
 pub fn serve(call: StreamCall, requests: Requests, metrics: CallMetrics) -> ResponseBody {
@@ -101,7 +102,8 @@ struct WatchBody {
     /// What remains of the events of the previous frame's last response. `hub_stream` keeps them.
     /// They are sent next, in their own frames, to avoid a copy.
     unsent_event_bytes: usize,
-    /// The turn of a watch whose history takes several responses.
+    /// This stream's place in its connection's catch-up queue, while it sends a history that takes
+    /// several responses.
     catch_up: Option<Box<Turn>>,
     /// For an HTTP client: the memory of the JSON into which those events are converted.
     conversion_memory: Option<Permit>,
@@ -119,7 +121,7 @@ struct WatchBody {
 /// The stream memory that each watch has reserved.
 #[derive(Default)]
 struct WatchMemory {
-    /// For each create request that has no response yet, in order.
+    /// The bytes reserved for each create request that has no response yet, in order.
     pending: VecDeque<u64>,
     by_watch_id: HashMap<i64, u64>,
 }
@@ -133,8 +135,8 @@ impl WatchMemory {
         is_reserved
     }
 
-    /// Follows a watch's responses, and returns the bytes that this one releases. A compacted watch
-    /// can be cancelled twice.
+    /// Tracks the responses to create and cancel requests, and returns the bytes that this response
+    /// releases. A compacted watch can be cancelled twice.
     fn observe(&mut self, output: &WatchOutput) -> u64 {
         let created_bytes = if output.created {
             self.pending.pop_front()
@@ -292,7 +294,8 @@ impl WatchBody {
         let Some(output) = ready!(self.hub_stream.poll_next(context)) else {
             return Poll::Ready(None);
         };
-        // Other watches of this stream would have to wait too.
+        // A stream with several watches does not wait for a turn, because that would also delay the
+        // live events of its other watches.
         if !output.has_more_history || self.watch_memory.by_watch_id.len() > 1 {
             self.catch_up = None;
             return Poll::Ready(Some(output));

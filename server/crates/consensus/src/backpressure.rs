@@ -1,8 +1,11 @@
 //! Backpressure on proposals when the disk or the followers fall behind.
 //!
 //! Appending to the Raft log never blocks, and the member exits if the log's write queue grows too
-//! large. So proposals wait before they enter the Raft core. As in etcd, clients see higher
-//! latency, then `request timed out`.
+//! large. So the leader makes proposals wait before they enter the Raft core. As in etcd, clients
+//! first see higher latency, and then `request timed out`.
+//!
+//! This limit covers the proposals of all members. The `throttle` module of `metastore-api` limits
+//! each member's client writes earlier, and fairly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +26,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct ProposalLimiter {
     log: Arc<dyn EntryLog>,
     bytes_max: usize,
-    /// Remaining byte budget. A proposal releases its share when it completes, not when its client
-    /// cancels, because the core still holds the command.
+    /// The bytes that further proposals may still take. A proposal releases its bytes when it
+    /// completes, and not when its client cancels it, because the Raft core still holds the
+    /// command.
     budget: Arc<Semaphore>,
     /// Held by the first waiting proposal, so that only one polls the log. Stores the time of the
     /// last warning.
@@ -66,8 +70,8 @@ impl ProposalLimiter {
                 *last_warning = Some(Instant::now());
                 tracing::warn!(
                     queued_bytes = self.log.queued_bytes(),
-                    "the log disk cannot keep up, so writes are throttled: check for other processes using the disk, or \
-                     use a faster disk"
+                    "the log disk cannot keep up, so writes are throttled: check for other \
+                     processes using the disk, or use a faster disk"
                 );
             }
             tokio::time::sleep(LOG_POLL_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! Keeps foreign web pages out: `--cors` and `--host-whitelist`.
+//! Stops web pages of other origins (*foreign* pages) from using a visitor's browser to reach a
+//! member: `--cors` and `--host-whitelist`.
 //!
 //! A page can reach a member in two ways. It can send requests to the member's address, and the
 //! browser then names the page in `Origin`. Or it can point its own host name at that address (DNS
@@ -28,7 +29,7 @@ pub enum Rejection {
     Host(String),
     /// Its `Origin` is not allowed.
     Origin(String),
-    /// A foreign page may have made it, without an `Origin`.
+    /// It has no `Origin`, but a foreign page may have caused it, with a link or an embedded URL.
     Navigation,
 }
 
@@ -80,14 +81,16 @@ impl AccessRules {
     }
 
     fn check_host<B>(&self, request: &Request<B>, is_extension: bool) -> Option<Rejection> {
-        // A foreign name does not match the member's certificate.
+        // TLS prevents DNS rebinding, because an attacker's host name does not match the member's
+        // certificate.
         if request.extensions().get::<TlsMarker>().is_some() {
             return None;
         }
 
         let host = strip_port(&request_host(request));
         let is_allowed = if self.hosts.is_empty() {
-            // A page cannot remove these headers. Its own GETs have no `Origin`.
+            // Browsers add these headers, and a page cannot remove them. A same-origin GET has no
+            // `Origin`, so `Accept-Language` is what identifies a browser there.
             let headers = request.headers();
             let is_private = is_extension || request.uri().path().starts_with("/debug/");
             let may_be_page = headers.contains_key(header::ORIGIN)
@@ -99,7 +102,8 @@ impl AccessRules {
         (!is_allowed).then_some(Rejection::Host(host))
     }
 
-    /// Whether no stranger can control the address that `host` resolves to.
+    /// Whether `host` is safe from DNS rebinding, because an attacker cannot control the address
+    /// that it resolves to.
     fn is_own_name(&self, host: &str) -> bool {
         let is_local = match host.rsplit_once('.') {
             Some((_, domain)) => LOCAL_DOMAINS.contains(&domain),
@@ -112,7 +116,8 @@ impl AccessRules {
     /// a preflight, and at most hide the response from the page.
     fn check_origin<B>(&self, request: &Request<B>, is_extension: bool) -> Option<Rejection> {
         let Some(origin) = request.headers().get(header::ORIGIN) else {
-            // Whether an embedded URL loads would tell a page whether its key exists.
+            // A page could embed the URL of a key, and learn whether the key exists from whether it
+            // loads.
             let is_allowed = !is_extension || self.origins.contains(WILDCARD);
             return (!is_allowed && may_be_foreign(request)).then_some(Rejection::Navigation);
         };
@@ -191,7 +196,7 @@ pub fn may_be_foreign<B>(request: &Request<B>) -> bool {
     match headers.get("sec-fetch-site") {
         Some(site) => site != "same-origin" && site != "none",
         None if headers.contains_key(header::ORIGIN) => !is_same_origin(request),
-        // Without TLS, a browser says only that it is navigating, and not who made it do that.
+        // Without TLS, a browser reveals that it is navigating, but not which page started that.
         None => headers.contains_key(header::UPGRADE_INSECURE_REQUESTS),
     }
 }

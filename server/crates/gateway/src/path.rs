@@ -1,7 +1,8 @@
 //! Reads a request's path as etcd does.
 //!
-//! A reverse proxy applies its rules to a path, so a member must never take that path for another
-//! one. Dot segments and empty segments are redirected, which lets the proxy see the result.
+//! A reverse proxy may allow or deny requests by their path. If a member interpreted a path
+//! differently, a client could bypass those rules. So a path with dot segments or empty segments is
+//! redirected to its canonical form, which then passes through the proxy again.
 
 use http::{HeaderValue, Method, Request, StatusCode, Uri, header};
 use metastore_grpc::ResponseBody;

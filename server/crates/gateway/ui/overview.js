@@ -200,7 +200,7 @@ const RULES = [
       slow.length > 0 && [
         "warn",
         `${names(slow)} is much slower than the other members.`,
-        "A slow leader hands over, and a member with a stalled disk sends its clients to the others.",
+        "A slow leader transfers its leadership. A member whose disk has stalled stops serving clients.",
         [
           ...slow.map(({ name, slowness }) => [`${name}: ${slowness}`]),
           ["Check that machine's CPU limit, network and disk."],

@@ -142,7 +142,8 @@ impl Stream for Requests {
     }
 }
 
-/// A request body whose first message has announced its size.
+/// A request body of which the first length prefix has been read, so that the size of its message
+/// is known.
 pub struct Announced {
     /// The size of the message, or 0 if the body ends or fails before that is known.
     pub message_bytes: usize,
@@ -184,7 +185,8 @@ impl Announced {
         }
     }
 
-    /// Reads and drops the rest. Resetting many streams instead would close the connection.
+    /// Reads and drops the rest of the body. The alternative is to reset the stream, but many
+    /// resets would close the connection.
     pub async fn discard(self) {
         drop(self.peeked);
         // A local body would keep the buffers of its decompression for as long as it is drained.

@@ -41,8 +41,9 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 /// limit is essential, because HPACK-encoded headers can grow thousands of times larger when they
 /// are decoded.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
-/// How many requests may be cancelled before they have been looked at. Beyond that, the connection
-/// is closed. An overloaded client cancels many, and must not lose its watches and leases for it.
+/// How many requests a client may cancel before the server has accepted them. Beyond that, h2
+/// closes the connection. The limit is high because a client cancels many requests under overload,
+/// and must not lose its watches and leases as a result.
 const CANCELLED_STREAMS_MAX: usize = 8192;
 /// etcd's default ping interval. If `--grpc-keepalive-interval` is at least this long, the server
 /// sends no pings: they cost a lock per request, and TCP keepalive detects dead connections much
@@ -258,8 +259,8 @@ pub struct ConnectionContext {
     handler: Box<Handler>,
     options: HttpOptions,
     limits: Option<Arc<dyn ConnectionLimits>>,
-    /// Tells the connections to accept no more requests. Each holds a receiver until it has done
-    /// so.
+    /// Tells the connections to stop accepting requests. Each connection holds a receiver until it
+    /// has stopped.
     go_away: watch::Sender<()>,
     paused: watch::Sender<bool>,
     /// Whether the server is draining. Each connection holds a receiver until it closes.
@@ -295,8 +296,8 @@ impl ConnectionContext {
         let _ = self.draining.subscribe().wait_for(|it| *it).await;
     }
 
-    /// Pausing makes the clients use other connections for further requests. Their streams and
-    /// requests in flight go on.
+    /// Pauses or resumes serving. Pausing sends GOAWAY, so that clients use other connections for
+    /// new requests. Their open streams and requests in flight continue.
     pub fn set_paused(&self, is_paused: bool) {
         self.paused.send_replace(is_paused);
         if is_paused {
@@ -310,15 +311,16 @@ impl ConnectionContext {
         let _ = self.paused.subscribe().wait_for(|it| !it).await;
     }
 
-    /// Starts to shut down all connections. Returns when each will send its GOAWAY before any
-    /// further response.
+    /// Starts to shut down all connections. Once this returns, each connection is certain to send
+    /// GOAWAY before any further response.
     pub async fn start_draining(&self) {
         self.draining.send_replace(true);
         self.go_away().await;
     }
 
-    /// Makes the present connections accept no more requests. Returns when each will send its
-    /// GOAWAY before any further response, and no newer connection is open.
+    /// Makes the open connections stop accepting requests. Once this returns, each of them is
+    /// certain to send GOAWAY before any further response. It also waits for connections that are
+    /// opened in the meantime to close.
     pub async fn go_away(&self) {
         self.go_away.send_replace(());
         self.go_away.closed().await;
@@ -550,7 +552,8 @@ async fn serve_http(
     endpoint: &ClientEndpoint,
     context: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
-    // etcd takes all HTTP/2 without TLS for gRPC, so a proxy for that needs no rules for `/v3/`.
+    // As in etcd, all HTTP/2 without TLS is treated as gRPC. A reverse proxy that forwards it for
+    // gRPC therefore does not also expose `/v3/`.
     let traffic = match (endpoint.traffic, protocol, &tls_extensions) {
         (Traffic::Both, Protocol::Http2, None) => Traffic::Grpc,
         (traffic, ..) => traffic,

@@ -12,8 +12,8 @@ use http::{Extensions, HeaderMap};
 use metastore_network::stream::BoxedStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// What a connection may always send before it has shown credentials. This is enough for a TLS
-/// handshake and a login or a health check.
+/// The bytes that a connection may always send before it has presented credentials. This is enough
+/// for a TLS handshake and a login or a health check.
 const ANONYMOUS_BYTES: usize = 16 << 10;
 
 /// Memory that is reserved for a client until this is dropped. The default has no limit.
@@ -26,8 +26,8 @@ impl Reservation {
         Self(Some(Box::new(try_resize)))
     }
 
-    /// Changes the reservation to `bytes`. Returns false if there is too little memory: reject the
-    /// request with `too many requests` then.
+    /// Changes the reservation to `bytes`. Returns false if there is too little memory, in which
+    /// case the caller should reject the request with `too many requests`.
     pub fn try_resize(&mut self, bytes: usize) -> bool {
         self.0.as_mut().is_none_or(|resize| resize(bytes as u64))
     }
@@ -85,8 +85,9 @@ impl Admitted {
     /// Returns a stream that fails if its client keeps sending without credentials while memory is
     /// short.
     ///
-    /// TLS and HTTP buffer unfinished headers and unread responses, which no reservation covers.
-    /// All of these grow only with the client's input.
+    /// The TLS and HTTP libraries buffer incomplete headers and unread responses, and no
+    /// reservation covers those buffers. They grow only when the client sends something, so
+    /// limiting its input bounds them all.
     pub(crate) fn limit(self: &Arc<Self>, stream: BoxedStream) -> BoxedStream {
         Box::new(LimitedStream {
             stream,
@@ -118,7 +119,8 @@ impl AsyncRead for LimitedStream {
             if std::mem::replace(&mut self.has_yielded, true) {
                 return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
             }
-            // The credentials of a large first request may have been read, but not yet checked.
+            // Yield once before failing: the credentials of a large first request may have been
+            // read, but not checked yet.
             context.waker().wake_by_ref();
             return Poll::Pending;
         }

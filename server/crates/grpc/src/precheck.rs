@@ -11,7 +11,8 @@ use crate::call::failure;
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Maximum digits in a timeout, per the gRPC protocol.
 const TIMEOUT_DIGITS_MAX: usize = 8;
-/// A shorter timeout is treated as already expired. Longer ones only end reads and waits.
+/// A timeout below this is treated as already expired. A longer timeout does not cancel the call:
+/// it only bounds the call's reads and its waits for permits.
 const TIMEOUT_MIN: Duration = Duration::from_micros(10);
 
 /// The error response for a gRPC request with invalid headers, or `None` if it may proceed.

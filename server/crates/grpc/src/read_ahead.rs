@@ -21,15 +21,16 @@ use tonic::body::Body;
 use crate::body::{BoxError, RequestBody};
 use crate::memory::Reservation;
 
-/// The most that the handler gets at once. A backlog of this size needs no reservation.
+/// The largest chunk that the handler receives. A backlog of up to this size needs no reservation.
 const CHUNK_BYTES: usize = 4 << 10;
-/// The task yields after reading this much, which only decompression can deliver at once.
+/// The task yields after reading this many bytes. Only a compressed body can deliver that much
+/// without waiting.
 const YIELD_BYTES: usize = 1 << 20;
 /// How often the task tries again while there is no memory.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Returns a body that buffers `body`. While the buffer cannot grow within `memory`, the rest is
-/// left to flow control.
+/// Returns a body that buffers `body`. If `memory` cannot grow, reading pauses, and HTTP/2 flow
+/// control makes the client wait.
 pub fn read_ahead(body: RequestBody, memory: Reservation) -> RequestBody {
     let backlog = Arc::new(Mutex::new(Backlog {
         bytes: VecDeque::new(),
@@ -44,7 +45,7 @@ pub fn read_ahead(body: RequestBody, memory: Reservation) -> RequestBody {
 struct Backlog {
     bytes: VecDeque<u8>,
     memory: Reservation,
-    /// What follows the bytes, once the body has ended.
+    /// How the body ended, once it has. This is reported after the buffered bytes.
     end: Option<Result<(), BoxError>>,
     waker: Option<Waker>,
 }

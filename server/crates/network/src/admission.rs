@@ -21,8 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a listener may be blocked before a warning is logged.
 const WARN_AFTER: Duration = Duration::from_secs(1);
 
-/// Who connects to a listener, in ascending priority. Even peers must leave some file descriptors
-/// for storage.
+/// Who connects to a listener, in ascending priority. Even connections from peers must leave some
+/// file descriptors free for storage.
 #[derive(Clone, Copy, Debug)]
 pub enum ListenerKind {
     /// Clients, which are untrusted.
@@ -43,7 +43,7 @@ impl ListenerKind {
             }
         });
         if timeout(WARN_AFTER, &mut capacity).await.is_err() {
-            tracing::warn!("too many open files: new connections wait until others close");
+            tracing::warn!("too many open files: not accepting new connections until others close");
             capacity.await;
         }
     }

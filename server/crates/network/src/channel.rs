@@ -32,8 +32,8 @@ pub enum ChannelError {
 /// in the background.
 const FAILOVER_DELAY: Duration = Duration::from_millis(250);
 
-/// All that a server sends on a connection that it declines: an empty SETTINGS frame, which
-/// completes the HTTP/2 handshake, and a GOAWAY frame with no error that accepts no stream.
+/// Everything that a server sends on a connection that it declines: an empty SETTINGS frame, which
+/// completes the HTTP/2 handshake, and a GOAWAY frame without an error, which accepts no streams.
 pub const DECLINING_FRAMES: &[u8] = b"\0\0\0\x04\0\0\0\0\0\
     \0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
@@ -145,6 +145,7 @@ async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<OpenChann
     let (first_frame_sender, is_declined) = oneshot::channel();
     let mut first_frame_sender = Some(first_frame_sender);
     let stream = InspectReader::new(stream, move |bytes: &[u8]| {
+        // At the end of the stream, `bytes` is empty, and dropping the sender reports that.
         if let Some(first_frame_sender) = first_frame_sender.take()
             && !bytes.is_empty()
         {
@@ -162,8 +163,8 @@ async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<OpenChann
     let channel = transport.connect_with_connector(connector).await;
     let channel = channel.map_err(io::Error::other)?;
     match is_declined.await {
-        // A write that was sent now would fail, and its caller could not know that it had no
-        // effect.
+        // Fail before any request is sent. Otherwise a write would fail too, and its caller could
+        // not know that the write had no effect.
         Ok(true) => Err(io::Error::other("the server accepts no requests")),
         Ok(false) => Ok(OpenChannel {
             channel,

@@ -12,12 +12,14 @@ use crate::log;
 use crate::metrics::METRICS;
 use crate::rate_limit::{Bucket, Rate};
 
-/// For the failed calls of one client: about 1,500 lines at once, and then three per second.
+/// The rate limit for the failed calls of one client: a burst of about 1,500 lines, and then three
+/// per second.
 const CLIENT_RATE: Rate = Rate {
     burst_bytes: 512 << 10,
     bytes_per_second: 1 << 10,
 };
-/// For all addresses together, since one machine can have many.
+/// The shared rate limit of all clients that are known only by their address. One machine can have
+/// many addresses, so a limit per address is not enough.
 const ADDRESSES_RATE: Rate = Rate {
     burst_bytes: 4 * CLIENT_RATE.burst_bytes,
     bytes_per_second: 4 * CLIENT_RATE.bytes_per_second,
@@ -34,7 +36,7 @@ pub enum Client {
     Name(Arc<str>),
     /// The common name of a verified certificate that identifies no user, such as a proxy's.
     Certificate(Arc<str>),
-    /// A client without either. Unix sockets have no address.
+    /// A client with neither a user nor a certificate. Unix sockets have no address.
     Address(Option<IpAddr>),
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 const READY: &[u8] = b"READY=1";
-/// Added to each extension of the start's timeout. It is enough for a long `fsync`.
+/// Added to each extension of the startup timeout. It is enough for a long `fsync`.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(5 * 60);
 /// A starting member makes progress if it reads or writes this many bytes in this interval. That is
 /// far more than it logs while it waits for a quorum.
@@ -46,7 +46,7 @@ pub fn extend_timeout_while_starting() {
         }
     };
     let warn =
-        |error: io::Error| tracing::warn!(%error, "cannot report the start's progress to systemd");
+        |error: io::Error| tracing::warn!(%error, "cannot report startup progress to systemd");
     let thread = thread::Builder::new().name("init-daemon".to_owned());
     if let Err(error) = thread.spawn(move || report_progress().unwrap_or_else(warn)) {
         warn(error);

@@ -7,7 +7,7 @@ use std::{io, thread};
 
 use parking_lot::{Condvar, Mutex};
 
-/// Further lines are dropped while this many bytes of their kind are queued.
+/// Further lines are dropped while this many bytes are queued. Bulk lines have a separate limit.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 const BULK_BYTES_MAX: usize = 8 << 20;
 /// How long a caller waits for its line, so that a crash right afterwards does not lose it.
@@ -37,7 +37,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Each with whether it is a bulk line.
+    /// The queued items. The boolean is true for a bulk line: see [`LineQueue::push_bulk`].
     items: VecDeque<(Item, bool)>,
     bytes: usize,
     bulk_bytes: usize,
@@ -81,8 +81,8 @@ impl State {
 }
 
 impl LineQueue {
-    /// Starts a thread that passes each item to `write`, which may block, and says whether it is a
-    /// bulk line.
+    /// Starts a thread that calls `write` with each item, and with whether that item is a bulk
+    /// line. `write` may block.
     ///
     /// # Errors
     /// An I/O error if the thread cannot be spawned.
@@ -128,8 +128,9 @@ impl LineQueue {
         fits
     }
 
-    /// Like [`LineQueue::push`] for lines that come with every request: it never waits, and these
-    /// lines cannot take the space of the others.
+    /// Like [`LineQueue::push`], for *bulk* lines: those that every request can produce, such as
+    /// audit lines. This never waits, and bulk lines have their own size limit, so that they cannot
+    /// crowd out other lines.
     pub fn push_bulk(&self, line: String) -> bool {
         let fits = self.0.state.lock().push(line, true);
         self.0.queued.notify_one();

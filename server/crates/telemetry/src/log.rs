@@ -15,8 +15,9 @@
 //! counted: a closed pipe must not stop a member. An output that blocks loses lines too, once its
 //! queue is full.
 //!
-//! Clients can cause many of the events, and must not be able to rotate the audit lines away. So
-//! fields are cut off, and each place in the code has a rate limit, except at level `debug`.
+//! Clients can trigger many of the events, and must not be able to flood the log until rotation
+//! deletes the audit lines. So long fields are cut off, and each call site has a rate limit, except
+//! at level `debug`.
 //!
 //! Events from third-party crates are capped at `warn`, and their `info` events only appear at
 //! level `debug`. `error` is reserved for what an administrator must fix. A third-party event that
@@ -122,7 +123,7 @@ impl Default for LogOptions {
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer fields of an event are cut off.
 const FIELD_BYTES_MAX: usize = 4 << 10;
-/// For each place in the code: about 500 lines at once, and then one per second.
+/// The rate limit of each call site: a burst of about 500 lines, and then one per second.
 const EVENT_RATE: Rate = Rate {
     burst_bytes: 128 << 10,
     bytes_per_second: 256,
@@ -202,7 +203,8 @@ pub fn record(level: Level, caller: &str, message: &str, fields: &[(&str, Value)
     }
 }
 
-/// Like [`record`], but whatever the log level. Use it only to say what that level has turned off.
+/// Like [`record`], but ignores the log level. Use it only to warn that the log level suppresses
+/// something important.
 pub fn record_at_any_level(level: Level, caller: &str, message: &str, fields: &[(&str, Value)]) {
     match SINK.get() {
         Some(sink) => sink.push(
@@ -286,7 +288,7 @@ impl Output {
 
         let mut failed = 0;
         LineQueue::start(move |item, is_audit_line| {
-            // The line break ends what a failed write has left.
+            // A failed write may have left a partial line, so start with a line break.
             if failed > 0
                 && self.write(&format!(
                     "
@@ -329,7 +331,7 @@ struct Sink {
     outputs: Vec<LineQueue>,
     /// Panics are written here, even if it is not one of the outputs.
     stderr: LineQueue,
-    /// By place in the code: its bucket, and how many lines were dropped since its last one.
+    /// For each call site: its token bucket, and how many lines were dropped since its last line.
     limits: Mutex<HashMap<String, (Bucket, u64)>>,
 }
 
@@ -418,7 +420,7 @@ impl Sink {
             fields.push(("dropped", dropped.into()));
             line = self.format(level, caller, &message, &fields);
         }
-        // A line that comes with each request must not make requests wait for a slow output.
+        // A frequent line may be logged for every request, so it must not wait for a slow output.
         if is_frequent {
             self.push(&line, LineQueue::push_without_waiting);
         } else {

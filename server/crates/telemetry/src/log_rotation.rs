@@ -69,8 +69,8 @@ impl RotationOptions {
         };
         let fields: Map<String, Value> = serde_json::from_str(text).map_err(to_error)?;
 
-        // Go's JSON decoder ignores the case of keys, and skips `null`. lumberjack takes a negative
-        // age or count for no limit.
+        // Go's JSON decoder ignores the case of keys, and skips `null`. lumberjack treats a
+        // negative age or count as no limit.
         let fields = fields
             .into_iter()
             .filter(|(_, value)| !value.is_null() && value.as_i64().is_none_or(|it| it >= 0))

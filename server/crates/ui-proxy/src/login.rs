@@ -50,10 +50,11 @@ impl Login {
 
         let is_current = |attempt: &Attempt| match attempt.clone().now_or_never() {
             None => true,
-            // Authentication may be enabled at any time, and a certificate would then be accepted.
+            // Do not cache "authentication is disabled". It may be enabled at any time, and
+            // requests without a token would then run as the certificate's user.
             Some(Ok(None)) => false,
             Some(Ok(token)) => Some(&token) != rejected,
-            // Otherwise each poll would try a wrong password again.
+            // Cache a permanent failure, so that each poll does not try a wrong password again.
             Some(Err(failure)) => failure.is_permanent(),
         };
         let attempt = {
@@ -109,8 +110,9 @@ impl Login {
         upstream.send(with_token(request, &token)).await
     }
 
-    /// Without a token, a request runs as the certificate's user instead of the one that was asked
-    /// for. Only the Overview may do that, so that it works without a quorum.
+    /// Returns the token for a request. Without a token, the request would run as the certificate's
+    /// user, and not as the user who was named on the command line. Only the Overview may fall back
+    /// to that, so that it works without a quorum.
     async fn token_for(&self, route: Route, rejected: Option<&Token>) -> Result<Token, Failure> {
         if route != Route::Status {
             return self.token(rejected).await;

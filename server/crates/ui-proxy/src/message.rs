@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 
 /// The path and query of the Overview's data.
 pub const STATUS_PATH: &str = "/v3/cluster/member/list?view=recent";
-/// `Referer` contains the secret, and `Cookie` belongs to other servers on this machine. Without
-/// `Upgrade`, there are no WebSockets, which the web UI does not use.
+/// The request headers that are forwarded. `Referer` is left out because it contains the secret,
+/// and `Cookie` because it belongs to other servers on this machine. Leaving out `Upgrade` disables
+/// WebSockets, which the web UI does not use.
 const REQUEST_HEADERS: &[&str] = &["accept-encoding", "authorization", "content-type"];
 /// The member's CORS headers do not apply to the proxy.
 const RESPONSE_HEADERS: &[&str] = &[
@@ -121,7 +122,8 @@ pub fn for_browser(mut response: Response<Body>) -> Response<Body> {
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CACHE_CONTROL, "no-store"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        // The web UI then knows what it has lost if a connection fails.
+        // Tells the web UI that it is behind this proxy, so that it can explain a failed
+        // connection.
         (header::VIA, "1.1 metastore-ui-proxy"),
     ] {
         headers.insert(name, HeaderValue::from_static(value));

@@ -428,8 +428,9 @@ fn finish_compacted(core: &mut Core, plan: &CatchUpPlan) {
     }
 }
 
-/// Handles a plan whose next batch is unreadable. The watchers that need its start lose their
-/// streams, so that their clients resume, perhaps on another member. The others get another turn.
+/// Handles a plan whose next batch is unreadable. Ends the streams of the watchers that need that
+/// batch, so that their clients resume, perhaps on another member. The other watchers get another
+/// turn.
 fn finish_failed(core: &mut Core, plan: &CatchUpPlan) {
     for planned in &plan.watchers {
         if !still_reading(core, planned) {

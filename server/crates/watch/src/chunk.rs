@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
-/// A chunk up to this size is always built, so that most watches go on when memory is short.
+/// A chunk of up to this size is always built, so that most watches continue when memory is short.
 pub(crate) const SMALL_BYTES_MAX: usize = 4096;
-/// A chunk is built only if the memory has room for this many of its size, or a quarter of it is
-/// free. Large events that are not read thus leave room for smaller ones.
+/// A larger chunk is built only if this many times its size is free, or 1/4 of the memory if that
+/// is less. Large unread events thus leave room for smaller ones.
 const HEADROOM_CHUNKS: usize = 16;
 /// No chunk needs more than 1/4 of the memory for unsent events to be free.
 const HEADROOM_MAX_DIVISOR: usize = 4;
@@ -20,8 +20,9 @@ const FILLING_DIVISOR: usize = 4;
 const EVICTION_TARGET_DIVISOR: usize = 2;
 /// The copies that [`UnsentChunks::detach`] makes may take 1/4 of the memory.
 const COPIES_DIVISOR: usize = 4;
-/// How many events all builders may hold together, unless one holds them all. Each takes 40 bytes,
-/// and one revision can have a million events for each of thousands of groups.
+/// How many events all builders may hold together, unless a single builder holds all of them. Each
+/// event takes 40 bytes here, and one revision can have a million events for each of thousands of
+/// groups.
 const PARTS_MAX: usize = 256 << 10;
 
 /// Collects the encoded events of a group, in order.
@@ -51,7 +52,8 @@ impl ChunkBuilder {
         self.parts.push((revision, encoded));
     }
 
-    /// Whether this builder must give way, while all builders together hold `total` events.
+    /// Whether this builder must drop its events to save memory, given that all builders together
+    /// hold `total` events. Its watchers then catch up from the history.
     pub(crate) fn must_yield(&self, total: usize) -> bool {
         total >= PARTS_MAX && self.len() < total
     }
@@ -162,7 +164,7 @@ impl UnsentChunks {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// Whether so much memory is in use that some of it may soon have to be taken back.
+    /// Whether so much memory is in use that stalled streams may soon have to be evicted.
     pub(crate) fn is_filling(&self) -> bool {
         self.bytes() >= self.bytes_max / FILLING_DIVISOR
     }
@@ -182,7 +184,8 @@ impl UnsentChunks {
         self.bytes() < self.bytes_max - headroom.min(self.bytes_max / HEADROOM_MAX_DIVISOR)
     }
 
-    /// Prepares a slice of a chunk for a connection, from which nothing can be taken back.
+    /// Prepares a slice of a chunk for being passed to a connection. Evicting the stream cannot
+    /// free what its connection already holds.
     ///
     /// A slice keeps its whole chunk alive, so it is copied once the memory is filling. Copies may
     /// take only a quarter of the memory: thousands of stalled streams may share one chunk, and no

@@ -509,8 +509,8 @@ impl Core {
             return 0;
         }
 
-        // A stream that waits for its turn to catch up may belong to a client that is reading, so
-        // it goes only if the others have not freed enough.
+        // A stream that is waiting for its turn to catch up may belong to a client that is reading.
+        // So it is evicted only if evicting the others has not freed enough.
         stalled
             .sort_by_cached_key(|(bytes, id, queue)| (queue.is_deferred(), Reverse((*bytes, *id))));
         let mut evicted = 0;
@@ -582,7 +582,8 @@ impl Core {
                     return Ok(true);
                 }
                 if load_result.is_err() {
-                    // These watchers try again when they catch up, and fail by themselves.
+                    // Unsync the watchers that need these values. They retry the read when they
+                    // catch up, and only their streams end if it fails again.
                     let unread = core.missing_previous(&mut revision);
                     core.unsync_where(|selector| {
                         selector.prev_kv
@@ -1002,7 +1003,7 @@ impl Core {
         }
     }
 
-    /// How many times each byte of a response counts against its queue.
+    /// How many times each byte of a response counts against the limit of its stream's queue.
     fn weight(&self) -> usize {
         if self.is_over_budget() {
             OVER_BUDGET_DIVISOR

@@ -20,9 +20,10 @@ pub struct HubOptions {
     /// from the history. Responses that clients have not read have a separate budget of the
     /// same size. Default 64 MiB.
     pub inbox_bytes_max: usize,
-    /// The most memory for events that clients have not read. When it runs short, the streams
-    /// whose clients have stopped reading are ended. If that is not enough, so is a stream that
-    /// needs more than a few kilobytes. Their clients must resume. No limit by default.
+    /// The most memory for events that clients have not read. When it runs short, the hub ends the
+    /// streams whose clients have stopped reading. If that is not enough, it also ends any stream
+    /// whose next response is larger than a few kilobytes. The clients must then resume their
+    /// watches. No limit by default.
     pub unsent_bytes_max: usize,
     /// The fragment size for watchers with `fragment`: `--max-request-bytes` plus 512 KiB. Default
     /// 2 MiB.

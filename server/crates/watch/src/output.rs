@@ -28,7 +28,8 @@ pub struct WatchOutput {
     pub cancel_reason: Cow<'static, str>,
     /// More fragments of this response follow.
     pub fragment: bool,
-    /// The events are from the history, and did not all fit into this response. Not sent.
+    /// Whether the events are from the history, and more of it follows. This field is not sent to
+    /// the client.
     pub has_more_history: bool,
     /// The encoded `events` field, shared by all watchers that get the same events.
     pub events: Bytes,

@@ -55,9 +55,10 @@ impl StreamControl {
         self.shared.with_core(|core| core.request_progress(self.id));
     }
 
-    /// Sends their periodic progress notification early to the synced watchers that have
-    /// `progress_notify` and whose range starts at `key`. It carries the watcher's own id, follows
-    /// the events up to the currently visible revision, and is sent once per revision.
+    /// Sends a progress notification, ahead of the periodic one, to each synced watcher that has
+    /// `progress_notify` and whose range starts at `key`. The notification carries the watcher's
+    /// own id, follows the events up to the currently visible revision, and is sent once per
+    /// revision.
     ///
     /// Does nothing until the client has sent a progress request on this stream. Other clients do
     /// not wait for progress, and get exactly what etcd would send.
@@ -130,8 +131,8 @@ impl Stream {
         }
     }
 
-    /// Gives back the latest response, which [`Self::poll_next`] then returns again. Unlike the
-    /// caller, the stream can drop it when it is evicted.
+    /// Puts back the latest response, which [`Self::poll_next`] then returns again. The stream
+    /// keeps it instead of the caller, so that an eviction can free it.
     pub fn defer(&mut self, output: WatchOutput) {
         self.control.queue.defer(output);
     }

@@ -64,7 +64,8 @@ struct QueueState {
     deferred: Option<WatchOutput>,
     /// The rest of the events that the consumer is sending.
     sending: Bytes,
-    /// When the stream was first seen to hold events, if the consumer has taken nothing since.
+    /// When [`StreamQueue::observe`] first found unsent responses. Reset whenever the consumer
+    /// takes something.
     waiting_since: Option<Duration>,
     waker: Option<Waker>,
     closed: bool,

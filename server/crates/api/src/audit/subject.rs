@@ -1,4 +1,5 @@
-//! What a call is about. Only listed fields are logged, so a new field cannot leak a secret.
+//! The subject of an audit line: the keys or the request fields of a call. Only fields that are
+//! listed here are logged, so a new field cannot leak a secret.
 
 use std::any::Any;
 
@@ -27,16 +28,16 @@ use super::Outcome;
 
 /// Longer keys and texts are cut off, and end in `…`.
 const TEXT_BYTES_MAX: usize = 1024;
-/// The size of the key ranges that are listed one by one. With the other limits, this keeps a line
-/// below 32 KiB. journald splits lines at 48 KiB.
+/// The total size of the key ranges that a line lists individually. Together with the other limits,
+/// this keeps a line below 32 KiB. journald splits lines at 48 KiB.
 const RANGES_BYTES_MAX: usize = 12 << 10;
 /// How many key ranges are listed for a call that has certainly changed nothing.
 const FAILED_RANGES_MAX: usize = 16;
-/// As the end of a range: all further keys.
+/// The range end that means "no upper bound".
 const UNBOUNDED: &[u8] = b"\0";
 /// Longer lists, such as of peer URLs, are cut off.
 const LIST_ITEMS_MAX: usize = 16;
-/// The string and bytes fields of such requests that may be logged.
+/// The string and bytes fields that may be logged, for requests that are logged by their fields.
 const PUBLIC_FIELDS: [&str; 7] = [
     "name",
     "user",
@@ -86,7 +87,8 @@ pub(super) struct KeyRange {
     range_end: Vec<u8>,
     lease: i64,
     deleted: Option<i64>,
-    /// Whether the range only encloses those that were changed.
+    /// Whether this range replaces several changed ranges, and may therefore include unchanged
+    /// keys.
     is_merged: bool,
 }
 
@@ -190,7 +192,7 @@ impl Operation {
 
 impl KeyRange {
     fn new(op: &'static str, key: &[u8], range_end: &[u8], lease: i64) -> Self {
-        // One more byte shows that a key is too long.
+        // Copy one byte more than the limit, so that `truncate` later marks a long key as cut off.
         let copy = |key: &[u8]| key[..key.len().min(TEXT_BYTES_MAX + 1)].to_vec();
         Self {
             op,
@@ -254,8 +256,9 @@ impl KeyRange {
     }
 }
 
-/// Returns the ranges for the field `keys`, and how many are not listed by themselves. Changes get
-/// the space first, and those that do not fit are merged, so that no request can hide one.
+/// Returns the ranges for the field `keys`, and the number of ranges that are not listed
+/// individually. Ranges that change keys are listed first. Those that do not fit are merged into an
+/// enclosing range, so that a client cannot hide a change in a large request.
 fn list(ranges: &[&KeyRange], outcome: Outcome) -> (Vec<Value>, usize) {
     let (mut changes, mut others): (Vec<_>, Vec<_>) =
         (0..ranges.len()).partition(|at| outcome != Outcome::Failed && ranges[*at].is_change());
@@ -289,7 +292,8 @@ fn list(ranges: &[&KeyRange], outcome: Outcome) -> (Vec<Value>, usize) {
 
 impl Subject {
     pub(super) fn new(request: &dyn AnyMessage) -> Self {
-        // Encode it again: a client's own encoding can make two decoders disagree.
+        // Encode the decoded request again. A client could craft an encoding that the handler's
+        // decoder and the log's decoder read differently.
         Operation::from_request(request)
             .map_or_else(|| Self::Request(request.encoded()), Self::Keys)
     }
@@ -329,8 +333,8 @@ impl Subject {
         ranges
     }
 
-    /// How many keys the call is known to have deleted by a range or with a lease. A client that
-    /// names each key, as a file system does for every file, causes no mass deletion.
+    /// How many keys the call is known to have deleted through a range or a lease. Keys that the
+    /// request names one by one do not count as a mass deletion.
     pub(super) fn deleted_unnamed(&self) -> i64 {
         let ranges = self.ranges().into_iter();
         ranges
@@ -426,7 +430,8 @@ fn public_value(field: &FieldDescriptor, value: &prost_reflect::Value) -> Option
     })
 }
 
-/// The level of a request that only reads, although its RPC can also change something.
+/// Returns the level `reads` if this request only reads, although its RPC can also write. An
+/// example is a read-only transaction.
 pub(super) fn level(request: &dyn Any) -> Option<AuditLevel> {
     let is_read = request
         .downcast_ref::<TxnRequest>()
@@ -484,7 +489,8 @@ pub(super) fn revision(rpc: &Rpc, response: &dyn AnyMessage) -> Option<i64> {
         .filter(|revision| *revision > 0)
 }
 
-/// Sets `name` to the key as text, which sorts as the key does. Other keys also get `NAME_base64`.
+/// Sets the field `name` to the key as text, so that log queries can compare it with other keys. A
+/// key that is not valid UTF-8 is also logged in base64, in the field `NAME_base64`.
 fn insert_key(fields: &mut Map<String, Value>, name: &str, key: &[u8]) {
     let start = &key[..key.len().min(TEXT_BYTES_MAX)];
     let text = String::from_utf8_lossy(&key[..key.len().min(TEXT_BYTES_MAX + 1)]);

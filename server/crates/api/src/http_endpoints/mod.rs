@@ -32,9 +32,11 @@ pub const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
 pub const REPAIR_SOURCE_PATH: &str = "/repair/source";
 /// Request header that asks for a linearizable read of [`MEMBERS_PATH`].
 pub const LINEARIZABLE_HEADER: &str = "x-metastore-linearizable";
-/// Response header that is set if that read failed, and the list may be out of date.
+/// Response header that is set if the linearizable read failed, so that the list may be out of
+/// date.
 pub const STALE_READ_HEADER: &str = "x-metastore-stale-read";
-/// How long that read may take. A joining member waits five seconds for the response.
+/// How long the linearizable read of the member list may take. A joining member waits five seconds
+/// for the response.
 const MEMBERS_READ_TIMEOUT: Duration = Duration::from_secs(3);
 const SERVER_VERSION_HEADER: &str = "x-server-version";
 

@@ -1,8 +1,8 @@
 //! Lets the watch streams of one connection catch up one after another.
 //!
-//! They share a link and a client. If all of them took a little at a time, all would finish late,
-//! and under overload none would finish before its client gives up. Streams of different
-//! connections never wait for each other.
+//! These streams share one network link and one client. If all of them advanced a little at a time,
+//! all would finish late, and under overload none would finish before the client gives up. Streams
+//! of different connections never wait for each other.
 
 use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
@@ -85,7 +85,7 @@ impl Turn {
                 return Poll::Ready(());
             }
 
-            // A stream that stalls wakes nobody.
+            // Nothing wakes this stream when another one stalls, so check again periodically.
             ready!(self.recheck.poll_unpin(context));
             let next = Instant::now() + STALL_TIMEOUT;
             self.recheck.as_mut().reset(next);

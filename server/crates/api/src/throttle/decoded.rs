@@ -69,8 +69,8 @@ fn vector_bytes<T>(length: usize) -> usize {
     }
 }
 
-/// The fields of a message, with their contents if they are length-delimited. Stop at `None`, which
-/// is a malformed field.
+/// The fields of a message, with their contents if they are length-delimited. An item of `None` is
+/// a malformed field, at which the caller must stop.
 fn fields(mut message: &[u8]) -> impl Iterator<Item = Option<(u32, &[u8])>> {
     std::iter::from_fn(move || (!message.is_empty()).then(|| next_field(&mut message)))
 }

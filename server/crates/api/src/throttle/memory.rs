@@ -1,4 +1,10 @@
 //! The memory for clients, which all pools of bytes share.
+//!
+//! Fixed shares would leave one pool empty while another is exhausted. So each pool may grow into
+//! whatever the other pools are not using.
+//!
+//! Reservations do not cover everything that the process allocates. As a safety net, the process
+//! also measures its own memory use, and makes less memory available as it nears its hard limit.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -21,12 +27,13 @@ const LARGE_REQUESTS_BYTES_MAX: u64 = 1 << 50;
 /// The bytes that clients may reserve, and those that they have reserved.
 pub(crate) struct ClientMemory {
     options: ThrottleOptions,
-    /// `client_bytes`, or less if the process is measured to be near its limit.
+    /// The bytes that may be reserved: `client_bytes`, or less while the process is near its hard
+    /// limit.
     available_bytes: AtomicU64,
     reserved_bytes: AtomicU64,
     /// Whether `available_bytes` must be measured again before it is used.
     is_stale: AtomicBool,
-    /// Notified when that has happened.
+    /// Notified after each such measurement.
     pub measured: Notify,
 }
 
@@ -41,10 +48,11 @@ impl ClientMemory {
         }
     }
 
-    /// The capacity of a pool that holds `held` and leaves `headroom` free for the other pools.
+    /// The current capacity of a pool that holds `held` bytes, and that must leave `headroom` bytes
+    /// free for the other pools.
     ///
-    /// It never shrinks below a few large requests, so every pool makes progress, also if a
-    /// measurement is wrong.
+    /// The capacity never drops below the slack or a few large requests, so that every pool makes
+    /// progress even if a measurement is wrong.
     pub fn capacity(&self, held: u64, headroom: u64) -> u64 {
         let others = self.reserved_bytes.load(Relaxed).saturating_sub(held);
         let left = self.available_bytes().saturating_sub(others + headroom);
@@ -62,7 +70,7 @@ impl ClientMemory {
             .fetch_add(new.wrapping_sub(old), Relaxed);
     }
 
-    /// Whether the reservations exceed the total by more than the slack.
+    /// Whether the reservations exceed the available bytes by more than the slack.
     pub fn is_overdrawn(&self) -> bool {
         self.reserved_bytes.load(Relaxed) > self.available_bytes() + self.slack()
     }
@@ -79,13 +87,14 @@ impl ClientMemory {
         self.available_bytes.load(Relaxed)
     }
 
-    /// Makes the next user of the total measure it first. So an idle member measures nothing.
+    /// Makes the next caller that needs the available bytes measure them first. Measuring on demand
+    /// means that an idle member does no work.
     pub fn expire_measurement(&self) {
         self.is_stale.store(true, Relaxed);
     }
 
-    /// Adapts the total to the memory that no reservation covers, such as leases or the store of
-    /// the memory engine.
+    /// Adjusts the available bytes for the memory that no reservation covers, such as leases or the
+    /// store of the memory engine.
     fn measure(&self) {
         if let Some(resident) = process::anonymous_bytes() {
             self.observe(resident);
@@ -101,12 +110,12 @@ impl ClientMemory {
             .store(left.min(self.options.client_bytes), Relaxed);
     }
 
-    /// Whether the process is about to be killed for lack of memory.
+    /// Whether the process is close to being killed for lack of memory.
     pub fn is_near_hard_limit(&self) -> bool {
         is_near(self.options.hard_limit_bytes)
     }
 
-    /// The same for the budget, which may be lower.
+    /// Whether the process is close to its soft limit, which may be lower than the hard limit.
     pub fn is_near_soft_limit(&self) -> bool {
         is_near(self.options.soft_limit_bytes)
     }

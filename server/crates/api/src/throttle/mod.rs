@@ -1,9 +1,18 @@
-//! Overload protection: keeps one client from taking the memory, the threads or the Raft log that
-//! the others need.
+//! Overload protection: keeps one client from using up the memory, the threads or the Raft log that
+//! other clients need.
 //!
-//! Each scarce resource is a [`Pool`], whose size follows from the cores or from the free memory. A
-//! request waits for its permits in a fair queue. If it cannot get them in time, it fails with
-//! `too many requests` before it has had any effect.
+//! Each scarce [`Resource`] has a [`Pool`]: a weighted semaphore whose size is derived from the
+//! number of cores or from the free memory. A request takes a [`Permit`] from each pool that it
+//! needs. If a pool is exhausted, the request waits in a queue that is fair between clients. If it
+//! cannot get its permits in time, it fails with `too many requests` before it has had any effect.
+//!
+//! For example, a put reserves request memory while it is received (`requests`), and then waits for
+//! its turn to be proposed (`writes`). A range request may instead wait for a thread and for the
+//! memory of its response (`reads`), which stays reserved until the response has been sent
+//! (`responses`). All pools of bytes draw on the same memory (`memory`).
+//!
+//! The section "Overload protection" of `docs/design/architecture.md` lists every limit that a
+//! request passes. Keep that table up to date when you change a limit.
 
 mod catch_up;
 mod decoded;
@@ -44,18 +53,18 @@ pub(crate) use self::writes::{InFlight, WriteCost};
 
 use crate::policy::credentials;
 
-/// The memory that each connection may use even if a pool is exhausted. So a connection with a few
-/// small requests is never rejected.
+/// The memory that each connection may use in each memory pool, even if that pool is exhausted. A
+/// connection with only a few small requests is therefore still served during a flood.
 pub(crate) const ALLOWANCE_BYTES: u64 = 128 << 10;
-/// The memory of a call: the HTTP/2 stream and the task. It also covers a small request and
-/// response.
+/// The fixed memory cost of a call: its HTTP/2 stream and its task. This amount also covers a small
+/// request and a small response.
 pub(crate) const CALL_BYTES: u64 = 8 << 10;
 /// A response of up to this size is covered by [`CALL_BYTES`], and needs no reservation of its own.
 pub(crate) const SMALL_RESPONSE_BYTES_MAX: u64 = CALL_BYTES / 2;
 
-/// The memory of a stream besides its watches.
+/// The fixed memory cost of a stream, not counting its watches.
 pub(crate) const STREAM_BYTES: u64 = 7 << 10;
-/// The memory of a connection besides its calls.
+/// The fixed memory cost of a connection, not counting its calls.
 pub(crate) const CONNECTION_BYTES: usize = 16 << 10;
 
 // The headroom of a memory pool is the part of `client_bytes` that the pool must leave free. As
@@ -71,6 +80,9 @@ const STREAM_HEADROOM: Fraction = Fraction::new(0, 16);
 /// pools.
 const RESPONSE_SHARE_MAX: Fraction = Fraction::new(5, 8);
 
+/// A pool of threads has this many more than there are cores. One connection may hold only 3/4 of a
+/// pool, and could otherwise not use both cores of a machine with two.
+const SPARE_THREADS: u64 = 1;
 /// Point reads get this many times as many threads as other reads, because they mostly wait for the
 /// disk.
 const POINT_READ_THREAD_FACTOR: u64 = 4;
@@ -83,11 +95,12 @@ const WAIT_SHARE: Fraction = Fraction::new(3, 4);
 /// Like [`WAIT_SHARE`], for long reads and snapshots, which need more time once they have a permit.
 const LONG_WORK_WAIT_SHARE: Fraction = Fraction::new(1, 2);
 
-/// How long a measurement of the memory of the process is used.
+/// How long a measurement of the process's memory use stays valid.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A request without a deadline waits as if it had this one. Otherwise it would hang if its client
-/// reads the responses that hold the memory only after this request's.
+/// A request without a deadline waits as if it had this timeout. Without a bound it could wait
+/// forever: its own client may be holding the memory, with responses that it reads only after the
+/// response to this request.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A request that waits longer than this counts as delayed.
@@ -99,15 +112,17 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// What the limits are derived from.
 #[derive(Clone, Copy, Debug)]
 pub struct ThrottleOptions {
-    /// The memory that the process should use, in bytes. Without a budget, this is the limit.
+    /// The memory that the process tries to stay within, in bytes: the memory budget, or the hard
+    /// limit if no budget is set.
     pub soft_limit_bytes: u64,
-    /// The memory that the process can use, in bytes: the limit of its cgroup or of the machine.
+    /// The memory beyond which the kernel kills or throttles the process, in bytes: the limit of
+    /// its cgroup, or else the machine's memory.
     pub hard_limit_bytes: u64,
-    /// The part of the budget for connections, streams, watches, requests and responses, in bytes.
+    /// The memory for connections, streams, watches, requests and responses, in bytes.
     pub client_bytes: u64,
-    /// The largest request, in bytes.
+    /// The largest message that a client may send, in bytes.
     pub receive_bytes_max: u64,
-    /// The most that writes in flight may take, in bytes.
+    /// The upper bound of the adaptive limit on writes in flight, in bytes.
     pub write_bytes_max: u64,
     /// The number of cores that the process can use.
     pub cores: u64,
@@ -116,9 +131,10 @@ pub struct ThrottleOptions {
 /// What a request can wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resource {
-    /// Bytes of requests. Nothing waits for these, because a waiting request would use them too.
+    /// Bytes of requests. A request that does not fit is rejected instead of queued, because it
+    /// would occupy this memory while it waited.
     RequestMemory,
-    /// Bytes of connections, streams and watches. Nothing waits for these either.
+    /// Bytes of connections, streams and watches. These are also rejected instead of queued.
     StreamMemory,
     /// Bytes of the responses to short reads.
     ResponseMemory,
@@ -132,7 +148,8 @@ pub(crate) enum Resource {
     LongReads,
     /// The cost of the writes that have been proposed and are not applied yet.
     Writes,
-    /// Lists of the many keys of a lease, which may also wait for the leader.
+    /// Calls that list the keys of a lease that has many keys. Such a call may also wait for the
+    /// leader.
     LeaseKeys,
     /// Password checks.
     Logins,
@@ -172,8 +189,7 @@ impl Resource {
     }
 
     fn pool(self, options: &ThrottleOptions, memory: &Arc<ClientMemory>) -> Arc<Pool> {
-        // One more than the cores, so that a single connection can still use two of two.
-        let threads = options.cores + 1;
+        let threads = options.cores + SPARE_THREADS;
         let memory_pool = |headroom: Fraction, share: ConnectionShare| {
             let headroom = headroom.of(options.client_bytes);
             Pool::sharing(memory, headroom, share, ALLOWANCE_BYTES)
@@ -192,8 +208,9 @@ impl Resource {
         }
     }
 
-    /// How much of its timeout a request may spend waiting. Under overload, every request waits
-    /// this long, so the rest must suffice to serve it. Otherwise all work would be wasted.
+    /// How long a request with this timeout may wait for a permit. Under overload, every request
+    /// waits this long, so the rest of the timeout must be enough to serve it. Otherwise every
+    /// request would time out after its work had begun.
     fn wait_max(self, timeout: Duration) -> Duration {
         let share = match self {
             Self::ListMemory | Self::LongReads | Self::Snapshots => LONG_WORK_WAIT_SHARE,
@@ -210,19 +227,19 @@ pub(crate) struct Throttle {
     pub memory: Arc<ClientMemory>,
     pub catch_up: Arc<CatchUpTurns>,
     write_limit: WriteLimit,
-    /// No response may be larger. The rest of the memory is for the caches and the other pools.
+    /// The size limit of a response. See [`RESPONSE_SHARE_MAX`].
     response_bytes_max: u64,
 }
 
 impl Drop for Throttle {
     fn drop(&mut self) {
-        // Ends `follow_memory`.
+        // Ends `monitor_memory`.
         self.memory.measured.notify_one();
     }
 }
 
 impl Throttle {
-    /// Creates the pools, and starts a task that follows the memory for as long as they exist.
+    /// Creates the pools, and starts a task that monitors the memory for as long as they exist.
     pub fn start(options: &ThrottleOptions) -> Arc<Self> {
         let memory = Arc::new(ClientMemory::new(options));
         let throttle = Arc::new(Self {
@@ -234,11 +251,12 @@ impl Throttle {
             response_bytes_max: RESPONSE_SHARE_MAX.of(options.hard_limit_bytes),
         });
 
-        tokio::spawn(Self::follow_memory(Arc::downgrade(&throttle)));
+        tokio::spawn(Self::monitor_memory(Arc::downgrade(&throttle)));
         throttle
     }
 
-    async fn follow_memory(throttle: Weak<Self>) {
+    /// Periodically expires the memory measurement, and retries the reads that wait for memory.
+    async fn monitor_memory(throttle: Weak<Self>) {
         while let Some(throttle) = throttle.upgrade() {
             let memory = Arc::clone(&throttle.memory);
             memory.expire_measurement();
@@ -246,7 +264,8 @@ impl Throttle {
                 | throttle.pool(Resource::ListMemory).retry_waiters();
             drop(throttle);
 
-            // A new waiter uses the measurement, too.
+            // An idle member needs no timer. The next request that uses a memory pool, including
+            // one that has to wait, triggers a measurement and thereby wakes this task.
             if !has_waiters {
                 memory.measured.notified().await;
             }
@@ -313,7 +332,9 @@ impl Throttle {
         }
     }
 
-    /// Names the heaviest client, which is not always the one whose request was throttled.
+    /// Logs that requests are being throttled, at most once per [`LOG_INTERVAL`] for each resource.
+    /// The line names the connection with the highest demand, which is not always the one whose
+    /// request was throttled.
     fn log(&self, resource: Resource, outcome: &str) {
         {
             let mut last_logged = self.last_logged[resource as usize].lock();
@@ -333,18 +354,20 @@ impl Throttle {
             "heaviest-client" = client,
             "throttling requests"
         );
-        let text =
-            format!("Requests are {outcome} for {resource}; the heaviest client is {client}");
+        let text = format!(
+            "Requests are being {outcome} because the resource {resource} is exhausted; the \
+             heaviest client is {client}"
+        );
         event(Level::Warn, text);
     }
 }
 
-/// Request extension for a small write that removes what an earlier one has left. It is never
-/// delayed or rejected.
+/// Request extension that exempts a small clean-up write from the request memory limit and from the
+/// write queue. For example, a rejected Lock call must still be able to delete its key.
 #[derive(Clone, Copy)]
 pub(crate) struct Exempt;
 
-/// The sender of a request, on whose account permits are taken.
+/// The client that sent a request. Its permits count towards the share of this client's connection.
 #[derive(Clone, Copy)]
 pub(crate) struct Client<'a> {
     pub member: &'a Arc<Member>,
@@ -353,11 +376,12 @@ pub(crate) struct Client<'a> {
     pub headers: &'a HeaderMap,
     pub extensions: &'a Extensions,
     pub arrived: Instant,
-    /// When the request was ready to run. Waiting for a leader before that is not overload.
+    /// When the request was ready to run. Any time that it spent waiting for a leader before that
+    /// does not count as time in a queue.
     pub ready: Instant,
 }
 
-/// What decides how long a request may wait. See [`Client`] for the instants.
+/// The inputs that determine how long a request may wait. See [`Client`] for the two instants.
 #[derive(Clone, Copy)]
 struct Timing {
     arrived: Instant,
@@ -378,7 +402,7 @@ impl Timing {
         self.ready + resource.wait_max(time_left)
     }
 
-    /// Awaits `permit` until the request's patience ends.
+    /// Awaits `permit`. Returns `None` if the request's wait deadline passes first.
     async fn wait_for(
         self,
         resource: Resource,
@@ -423,7 +447,8 @@ impl Client<'_> {
             return Ok(permit);
         }
 
-        // Those who hold these permits wait for a leader, so an outage uses them up.
+        // The calls that hold these permits wait for a leader. Without one they use up the pool, so
+        // report the real cause.
         let needs_leader = matches!(resource, Resource::Logins | Resource::LeaseKeys);
         if needs_leader && self.member.replication.leader().is_none() {
             return Err(EtcdError::NoLeader);
@@ -494,7 +519,8 @@ mod tests {
         }
     }
 
-    /// Counted from its arrival, this request's patience would have ended before it was ready.
+    /// If its wait were counted from its arrival, this request would be rejected as soon as it was
+    /// ready.
     #[tokio::test(start_paused = true)]
     async fn time_without_a_leader_does_not_count_as_time_in_a_queue() {
         let request_timeout = Duration::from_secs(20);

@@ -1,9 +1,14 @@
 //! A weighted semaphore that is fair between clients, and between the connections of a client.
 //!
-//! No connection can hold all of a pool. Waiting connections are served by
-//! self-clocked fair queueing: the first waiter of each connection gets a virtual finish time,
-//! which grows with its amount and with the number of its client's waiting connections. So small
-//! requests overtake large ones, and more connections do not give a client a larger share.
+//! A first-in, first-out semaphore would let one client's flood delay everybody else. A [`Pool`]
+//! prevents that in two ways:
+//!
+//! * No connection may hold all of a pool. See [`ConnectionShare`].
+//! * Waiters are served by self-clocked fair queueing. Each connection has its own queue, whose
+//!   first waiter gets a virtual finish time, and the earliest finish time is served next. That
+//!   time grows with the waiter's amount, and with the number of connections on which the same
+//!   client is waiting. Small requests therefore overtake large ones, and opening more connections
+//!   does not give a client a larger share.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -52,7 +57,7 @@ impl ConnectionShare {
     }
 }
 
-/// Whose share a waiting connection uses.
+/// The client that a waiting connection belongs to: its user, or else its IP address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Owner {
     User(Arc<str>),
@@ -69,7 +74,7 @@ pub(crate) struct Pool {
 
 enum Capacity {
     Fixed(u64),
-    /// What the other pools leave of `memory`, less `headroom`.
+    /// The part of `memory` that the other pools are not using, minus `headroom`.
     Shared {
         memory: Arc<ClientMemory>,
         headroom: u64,
@@ -121,7 +126,8 @@ impl Pool {
         )
     }
 
-    /// A pool that takes its bytes from `memory`, and leaves `headroom` of it to other pools.
+    /// Creates a pool that takes its bytes from `memory`, and leaves `headroom` bytes of it free
+    /// for other pools.
     pub fn sharing(
         memory: &Arc<ClientMemory>,
         headroom: u64,
@@ -159,8 +165,8 @@ impl Pool {
         self.dispatch(state, None);
     }
 
-    /// Grants what fits now that other pools may have released memory. Returns whether anything
-    /// was waiting.
+    /// Grants permits to the waiters that fit now, since other pools may have released memory.
+    /// Returns whether there were any waiters.
     pub fn retry_waiters(self: &Arc<Self>) -> bool {
         let state = self.state.lock();
         let has_waiters = !state.queues.is_empty();
@@ -188,7 +194,7 @@ impl Pool {
         !self.state.lock().queues.is_empty()
     }
 
-    /// Returns a permit for nothing, which can grow.
+    /// Returns a permit with an amount of 0, which can grow later.
     pub fn empty_permit(self: &Arc<Self>, connection: Connection) -> Permit {
         Permit {
             pool: Arc::clone(self),
@@ -234,7 +240,8 @@ impl Pool {
             .expect("a waiter is only removed to grant its permit, or by this future")
     }
 
-    /// Names the connection that holds and awaits the most, for people.
+    /// Describes, for a log message, the connection with the highest demand: what it holds plus
+    /// what it is waiting for.
     pub fn heaviest_connection(&self) -> Option<String> {
         let state = self.state.lock();
         let demand = |connection: &&Connection| {
@@ -260,7 +267,8 @@ impl Pool {
         )
     }
 
-    /// Grants what fits after a change on the connection `changed`, and unlocks the state.
+    /// Grants permits to all waiters that fit, and unlocks the state. `changed` is the connection
+    /// whose permits or waiters have just changed.
     fn dispatch(self: &Arc<Self>, mut state: MutexGuard<'_, State>, changed: Connection) {
         let mut grants = Vec::new();
         while let Some((connection, waiter)) = state
@@ -295,7 +303,7 @@ impl State {
         }
     }
 
-    /// The most that one permit can get. A larger waiter gets this amount.
+    /// The largest amount of one permit. A waiter that requests more is granted this amount.
     fn amount_max(&self) -> u64 {
         let factor = self.connection_share.factor();
         (self.capacity() * factor / (factor + 1)).max(1)
@@ -310,8 +318,10 @@ impl State {
         held.copied().unwrap_or(0)
     }
 
-    /// Anybody can open more connections. So once their allowances have overdrawn the memory, each
-    /// address has only one.
+    /// Whether the connection stays within its allowance if it takes `amount` more.
+    ///
+    /// Anyone can gain more allowances by opening more connections. So once the memory is
+    /// overdrawn, all connections from one IP address share a single allowance.
     fn is_within_allowance(&self, connection: Connection, amount: u64) -> bool {
         let held = match &self.capacity {
             Capacity::Shared { memory, .. } if memory.is_overdrawn() => {
@@ -338,7 +348,11 @@ impl State {
         is_light || self.fits(self.held_by_address(connection), amount, ADDRESS_FACTOR)
     }
 
-    /// Whether a holder of `held` may take `amount` more.
+    /// Whether a connection or address that holds `held` may take `amount` more. The amount must
+    /// fit, and `held` must be at most `factor` times what would remain free.
+    ///
+    /// For example, with a factor of 3, a connection that keeps taking small amounts from an
+    /// otherwise unused pool stops at 3/4 of it. The more the others hold, the sooner it stops.
     fn fits(&self, held: u64, amount: u64, factor: u64) -> bool {
         let left = self
             .capacity()
@@ -380,7 +394,7 @@ impl State {
             return adjust(&mut self.owners, queue.owner, 1, 0);
         };
 
-        // A `u32` for each amount keeps the virtual time from overflowing.
+        // Capping each amount at `u32::MAX` keeps the virtual time from overflowing.
         let cost = first.amount.min(u32::MAX.into()) * self.owners[&queue.owner];
         queue.finish_time = self.virtual_time.saturating_add(cost);
         self.order.insert((queue.finish_time, connection));
@@ -467,7 +481,8 @@ pub(crate) struct Permit {
     connection: Connection,
     amount: u64,
     has_waited: bool,
-    /// Whether it has got the most that a permit can get. Only one permit can have that.
+    /// Whether this permit has reached [`State::amount_max`]. That is more than half of the pool,
+    /// so only one permit at a time can reach it.
     is_largest: bool,
 }
 
@@ -476,8 +491,8 @@ impl Permit {
         self.amount
     }
 
-    /// Changes the amount, or returns false if it does not fit. Waiters go first, unless this
-    /// permit has waited itself.
+    /// Changes the amount without waiting. Returns false, and changes nothing, if the permit may
+    /// not grow that much. Shrinking always succeeds.
     pub fn try_resize(&mut self, amount: u64) -> bool {
         if amount <= self.amount {
             self.resize(amount);
@@ -509,8 +524,8 @@ impl Permit {
             && state.is_within_address_share(self.connection, more)
     }
 
-    /// Like [`Self::try_resize`], but one permit at a time can outgrow the pool while
-    /// `may_overdraw` agrees.
+    /// Like [`Self::try_resize`], but the largest permit may grow beyond the pool's capacity for as
+    /// long as `may_overdraw` returns true. This lets one large list at a time succeed.
     pub fn try_grow(&mut self, amount: u64, may_overdraw: impl FnOnce() -> bool) -> bool {
         if !self.is_largest {
             let amount_max = self.pool.state.lock().amount_max();
@@ -527,7 +542,8 @@ impl Permit {
         is_allowed
     }
 
-    /// Changes the amount even if that overdraws the pool. For what is in use already.
+    /// Changes the amount even if that overdraws the pool. Use it to account for memory that has
+    /// already been allocated.
     pub fn resize(&mut self, amount: u64) {
         if amount == self.amount {
             return;
@@ -539,8 +555,8 @@ impl Permit {
         self.pool.dispatch(state, self.connection);
     }
 
-    /// Moves the connection's waiters back, as if this permit had been larger by `cost`. For work
-    /// whose cost is known only afterwards.
+    /// Moves the connection's waiters back in the queue, as if this permit had been larger by
+    /// `cost`. Use it for work whose cost is known only afterwards.
     pub fn charge(&self, cost: u64) {
         let state = &mut *self.pool.state.lock();
         let Some(queue) = state.queues.get_mut(&self.connection) else {
@@ -552,8 +568,8 @@ impl Permit {
         state.order.insert((queue.finish_time, self.connection));
     }
 
-    /// Whether another connection is waiting for this permit's pool. One that holds more does not
-    /// count, because it may only have used up its own share.
+    /// Whether another connection is waiting for this permit's pool. A connection that holds more
+    /// than this one does not count, because it may be waiting only for its own share.
     pub fn is_contended(&self) -> bool {
         let state = self.pool.state.lock();
         let held = state.held(self.connection);

@@ -1,9 +1,16 @@
 //! Decides where a read runs, and reserves the memory for its response.
 //!
-//! What a read costs is unknown until it has run. So it is first tried with a small budget, usually
-//! inline. If it exceeds that, it starts again on one of a few threads, where it reserves memory as
-//! its response grows. If no memory is free, it drops what it has, waits for its estimated size and
-//! starts once more. A read never waits for memory while it holds any, so reads cannot deadlock.
+//! The cost of a read is unknown until it has run: the same range may hold ten keys or a million.
+//! So a read is tried in up to three stages:
+//!
+//! * It first runs with a budget of about a millisecond, usually *inline*: on the thread that
+//!   serves its connection. A read that finishes within that budget is a *short* read.
+//! * Otherwise it is a *long* read. It starts again on one of a few blocking threads, and reserves
+//!   memory as its response grows.
+//! * If the memory runs out, the read drops its partial response, waits until its estimated size is
+//!   free, and starts once more.
+//!
+//! A read never waits for memory while it holds any, so reads cannot deadlock.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -19,7 +26,8 @@ use super::{
     Throttle, with_deadline,
 };
 
-/// Faster reads cost less than a thread switch, so they are always worth running inline.
+/// A read that is faster than this costs less than a thread switch, so it is not charged to its
+/// thread.
 const INLINE_FREE: Duration = Duration::from_micros(50);
 /// Slower inline reads delay the other connections of their thread, so they may take only half of
 /// its time: each one is charged this many times its duration.
@@ -28,7 +36,8 @@ const INLINE_COST_FACTOR: u32 = 2;
 const INLINE_BURST: Duration = Duration::from_millis(5);
 /// A long read reserves memory in steps of this size.
 const RESERVE_STEP_BYTES: u64 = ALLOWANCE_BYTES;
-/// In the queue for threads, a short read costs 1, and 1 more for each this many bytes.
+/// In the queue for threads, a short read costs 1, plus 1 for every this many bytes of its
+/// response.
 const BYTES_PER_COST: u64 = 4096;
 /// The cost of a short read that has used up its budget.
 const OVER_BUDGET_COST: u64 = 256;
@@ -41,7 +50,7 @@ const ESTIMATE_MARGIN: Fraction = Fraction::new(1, 8);
 const RETRY_GROWTH_FACTOR: u64 = 2;
 
 thread_local! {
-    /// When this thread will have made up for the time that it spent on inline reads.
+    /// When this thread will have paid off the charge for its inline reads.
     static INLINE_REPAID_AT: Cell<Instant> = Cell::new(Instant::now());
 }
 
@@ -118,7 +127,8 @@ impl Client<'_> {
         outcome.ok_or(EtcdError::DeadlineExceeded)??
     }
 
-    /// Returns `None` if this thread cannot afford the attempt, or might block on the disk.
+    /// Tries the read on the current thread. Returns `None` if this thread has recently spent too
+    /// much time on inline reads, or if the read might block on the disk.
     fn try_inline<T>(&self, kind: ReadKind, read: &impl Read<T>) -> Option<Attempt<T>> {
         let latency = self.member.keyspace.read_latency();
         let started = Instant::now();
@@ -235,8 +245,8 @@ impl Client<'_> {
             return Ok((memory, self.acquire(threads, 1).await?));
         }
 
-        // The wait for memory may have used up the request's patience. Giving up now would waste
-        // it.
+        // The wait for memory may have lasted until the wait deadline. Rejecting the read now would
+        // waste that wait, so the wait for a thread ends only at the request's own deadline.
         let memory = self.acquire(memory, bytes).await?;
         Ok((memory, self.wait(threads, 1).await))
     }
@@ -247,7 +257,8 @@ fn attempt_short<T>(read: &(impl Read<T> + ?Sized)) -> Attempt<T> {
     Ok(read(&budget)?.map(|response| (response, budget.retained_bytes())))
 }
 
-/// Runs a read while its memory can grow. The inner error is the memory to wait for.
+/// Runs a long read, and grows its reservation along with its response. If the memory runs out, the
+/// inner error is the number of bytes to wait for before the next attempt.
 fn attempt_long<T>(
     read: &dyn Read<T>,
     throttle: &Throttle,
@@ -292,8 +303,8 @@ fn attempt_long<T>(
     }
 }
 
-/// Runs `work` on the blocking pool. It must own a thread's permit. Its argument tells whether this
-/// future has been dropped.
+/// Runs `work` on the blocking pool. `work` must own a permit for a thread. The function that it
+/// receives returns true once this future has been dropped.
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
 ) -> Result<T, EtcdError> {

@@ -1,4 +1,7 @@
-//! Reserves memory for request bodies that do not announce their size, while they arrive.
+//! Reserves memory for requests while they are received.
+//!
+//! A request that announces its size uses a [`RequestReservation`]. If the size is unknown or not
+//! trusted, the body is *metered* instead: its reservation grows as its bytes arrive.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -76,8 +79,8 @@ impl<'a> RequestReservation<'a> {
 }
 
 impl Throttle {
-    /// Reserves memory for the largest gRPC message of `body`. Its reader keeps a buffer of that
-    /// size.
+    /// Meters a stream of gRPC messages. Reserves memory for the largest message so far, because
+    /// the reader keeps a buffer of that size.
     pub fn meter_messages(
         self: &Arc<Self>,
         body: RequestBody,
@@ -87,7 +90,7 @@ impl Throttle {
         self.meter(body, remote, move |data| message.advance(data))
     }
 
-    /// The same for an HTTP body, of which a handler buffers at most `bytes_max`.
+    /// Meters an HTTP body, of which the handler buffers at most `bytes_max`.
     pub fn meter_bytes(
         self: &Arc<Self>,
         body: RequestBody,
@@ -101,7 +104,8 @@ impl Throttle {
         })
     }
 
-    /// `buffered_after` returns how many bytes the reader holds once it has this data too.
+    /// Returns a body that fails with `too many requests` if its reservation cannot grow.
+    /// `buffered_after` gets each piece of data, and returns how many bytes the reader then holds.
     fn meter(
         self: &Arc<Self>,
         body: RequestBody,
@@ -113,7 +117,7 @@ impl Throttle {
 
         let frames = BodyStream::new(body).map(move |frame| -> Result<Frame<Bytes>, BoxError> {
             let frame = frame?;
-            // The call has reserved memory for a small request.
+            // The call's own reservation already covers a small request.
             let bytes = frame
                 .data_ref()
                 .map(|data| buffered_after(data).saturating_sub(CALL_BYTES));
@@ -127,17 +131,17 @@ impl Throttle {
     }
 }
 
-/// Follows the length prefixes of a stream of gRPC messages.
+/// Tracks the message boundaries in a stream of gRPC messages.
 #[derive(Default)]
 struct PartialMessage {
     prefix: [u8; PREFIX_BYTES],
-    /// Includes the prefix.
+    /// The bytes received of the current message, including its prefix.
     received: usize,
     largest: usize,
 }
 
 impl PartialMessage {
-    /// Returns the most that has been received of any message, including `data`.
+    /// Consumes `data`, and returns the largest number of bytes received of any one message so far.
     fn advance(&mut self, mut data: &[u8]) -> u64 {
         while !data.is_empty() {
             if self.received < PREFIX_BYTES {

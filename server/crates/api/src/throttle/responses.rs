@@ -1,4 +1,7 @@
-//! Keeps a response's memory reserved until it has been sent, or until its client has stalled.
+//! Keeps a response's memory reserved until the response has been sent.
+//!
+//! A client that stops reading would hold that memory forever. So a stalled response is dropped if
+//! another connection is waiting for the memory.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -21,7 +24,8 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const PROGRESS_BYTES: u64 = 4 << 20;
 /// Nor has it stalled if it reads this share of the response in that time.
 const PROGRESS_SHARE: Fraction = Fraction::new(1, 8);
-/// The connection holds on to one chunk, which cannot be taken back.
+/// A response is passed to the connection in chunks of this size. Dropping the response cannot free
+/// the chunk that the connection already has.
 const CHUNK_BYTES: usize = 64 << 10;
 const DROPPED: &str =
     "the response was dropped: it was read too slowly while other clients waited for memory";
@@ -58,11 +62,12 @@ struct Unsent {
     /// The rest of a frame that is larger than a chunk.
     rest: Bytes,
     memory: Permit,
-    /// Since the last check.
+    /// The bytes sent since the last check for a stall.
     sent_bytes: u64,
 }
 
-/// The connection does not poll a body whose client has stopped reading, so this takes a task.
+/// Drops the response once it has stalled. This needs a task of its own, because the connection
+/// does not poll a body whose client has stopped reading.
 async fn drop_if_stalled(unsent: Weak<Mutex<Option<Unsent>>>) {
     loop {
         tokio::time::sleep(STALL_TIMEOUT).await;
@@ -78,7 +83,8 @@ async fn drop_if_stalled(unsent: Weak<Mutex<Option<Unsent>>>) {
             let bytes = dropped.memory.amount();
             return tracing::warn!(
                 bytes,
-                "dropped a slowly read response, because other clients are waiting for memory"
+                "dropped a response that its client was reading too slowly, because other clients \
+                 are waiting for memory"
             );
         }
     }

@@ -1,9 +1,13 @@
-//! Admits writes by their cost, and limits the cost in flight by the delay that it causes.
+//! Limits the writes in flight: those that have been proposed and are not applied yet.
 //!
-//! The Raft log is first in, first out, and linearizable reads wait for it too. So writes queue
-//! here instead, where the queue is fair and a rejection has no effect. Like TCP Vegas, the limit
-//! grows while the latency stays near the lowest one seen, so a slow disk or link is no reason to
-//! throttle.
+//! The Raft log is first in, first out, so a flood of writes from one client would delay
+//! everybody's writes, and linearizable reads too. Writes therefore queue here instead, before they
+//! are proposed. This queue is fair, and a write that it rejects has had no effect.
+//!
+//! Each write has an estimated *cost*, and the total cost in flight has a limit. Like the
+//! congestion window of TCP Vegas, the limit grows while the latency of writes stays near the
+//! latency without queueing, and shrinks when it rises above that. A disk or link that is merely
+//! slow therefore does not cause throttling.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,14 +29,16 @@ use super::{
     CALL_BYTES, Client, Exempt, Fraction, Permit, ReadKind, Resource, Throttle, with_deadline,
 };
 
-/// The cost of a request and its proposal, besides its operations. One small put costs 1.
+/// The fixed cost of a request and its proposal. Each of its operations, such as a put, costs 1
+/// more.
 const PROPOSAL_COST: u64 = 5;
 /// Writing or returning this many bytes costs 1.
 const BYTES_PER_COST: u64 = 2048;
 /// Scanning or deleting this many keys costs 1.
 const KEYS_PER_COST: u64 = 4;
-/// Every write of kube-apiserver has a get for conflicts. It is looked up in advance only if its
-/// connection holds more request memory than this, so that the usual write costs no more.
+/// Each update by kube-apiserver is a transaction with a get in its failure branch. Measuring that
+/// get in advance would slow down every such write. So it is measured only if the connection holds
+/// more request memory than this.
 const BUSY_CONNECTION_BYTES: u64 = 64 * CALL_BYTES;
 /// The lowest limit: about 10 ms of work.
 pub(super) const LIMIT_MIN: u64 = 1024;
@@ -61,7 +67,7 @@ const PROBE_ROUND_TRIPS: u32 = 100;
 #[derive(Debug, Default)]
 pub(crate) struct WriteCost {
     operations: u64,
-    /// What applying it will read. The cost of that depends on the stored data.
+    /// The reads that applying the write will perform. Their cost depends on the stored data.
     reads: Vec<RangeRequest>,
     /// The get with which a compare-and-swap reports a conflict.
     get_on_conflict: Option<RangeRequest>,
@@ -80,7 +86,7 @@ impl WriteCost {
         cost
     }
 
-    /// Counts both branches.
+    /// Counts the operations of both branches, since it is not known yet which one will run.
     pub fn of_txn(txn: &TxnRequest) -> Self {
         let mut cost = Self::default();
         cost.add_txn(txn);
@@ -220,7 +226,8 @@ impl Client<'_> {
         match with_deadline(Some(wait_deadline), &mut wait).await {
             Some(permit) => Ok(permit),
             None if has_same_leader() => Err(self.throttle.reject(Resource::Writes).into()),
-            // An election is not overload, so fail as etcd does.
+            // The delay was caused by an election and not by overload. As in etcd, keep waiting
+            // until the request timeout.
             None => with_deadline(Some(timeout), wait)
                 .await
                 .ok_or(RequestError::NotProposed),
@@ -279,7 +286,8 @@ pub(crate) struct InFlight {
 }
 
 impl InFlight {
-    /// `was_applied` tells whether the write's latency says anything about the log.
+    /// Releases the write's permit. Only the latency of a write that `was_applied` is used to
+    /// adjust the limit.
     pub fn finish(mut self, was_applied: bool) {
         if was_applied {
             observe(&self.throttle, self.admitted);
@@ -300,7 +308,8 @@ impl Drop for InFlight {
 
         let replication = Arc::clone(&self.member.replication);
         runtime.spawn(async move {
-            // A follower's log may not have the write yet. An error is a timeout, or the shutdown.
+            // A follower's log may not have the write yet, so catch up with the leader first. After
+            // a timeout or during shutdown, release the permit anyway.
             if replication.catch_up_with_leader().await.is_ok()
                 && let Some(last) = replication.status().last_log
             {
@@ -327,7 +336,8 @@ fn observe(throttle: &Throttle, admitted: Instant) {
     }
 }
 
-/// Adjusts the limit once for each round trip.
+/// The adaptive limit on the cost in flight. It is adjusted once per round trip, which is the time
+/// from a write's admission until it is applied.
 pub(super) struct WriteLimit {
     limit_max: u64,
     state: Mutex<LimitState>,

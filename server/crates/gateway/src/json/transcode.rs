@@ -47,7 +47,7 @@ pub struct JsonReader {
     last_attempt_len: usize,
     /// The memory that the scanned part takes once it is decoded.
     decoded_bytes: usize,
-    /// The most that has been buffered. The buffer keeps that size.
+    /// The largest size that the buffer has had. Its allocation keeps that size.
     buffered_bytes: usize,
     memory: Reservation,
 }

@@ -33,9 +33,9 @@ use crate::header_values;
 const WEBSOCKET_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Capacity of the queue of client messages. When it is full, the client gets backpressure.
 const MESSAGE_QUEUE_CAPACITY: usize = 1;
-/// The library's default is 128 KiB for each socket.
+/// The read buffer of each socket. The library's default of 128 KiB would waste memory.
 const READ_BUFFER_BYTES: usize = 4 << 10;
-/// The socket and the queue each hold a message, and another is on its way between them.
+/// The socket and the queue each hold a message, and a third can be in transit between them.
 const MESSAGE_COPIES: usize = 3;
 /// The cookie that may hold a token.
 const TOKEN_COOKIE: &str = "token";
@@ -149,8 +149,8 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
 
 type Socket = WebSocketStream<MeteredIo>;
 
-/// Reserves memory for the largest message so far, because the buffers keep their size. Reading
-/// fails if there is none.
+/// Reserves memory for the largest message so far, because the buffers never shrink. A read fails
+/// if the memory runs out.
 struct MeteredIo {
     io: TokioIo<Upgraded>,
     memory: Reservation,

@@ -62,15 +62,15 @@ pub fn add_cors_headers(headers: &mut HeaderMap) {
     );
 }
 
-/// The response to a request for this API while it is off. Its status is etcd's.
+/// The response to a request for this API while it is disabled. The status is 404, as in etcd.
 pub fn disabled() -> Response<ResponseBody> {
     let message = "404 page not found: the plain HTTP API is off. Start the member with \
                    --enable-http-api, or set spec.config.httpApi of its MetaStoreCluster.";
     http_response::error(StatusCode::NOT_FOUND, message)
 }
 
-/// Rejects a path that names a key, and that a proxy may have read as another path. A redirect
-/// would name another key.
+/// Rejects a key's path if it has empty segments or dot segments, because a proxy may have
+/// interpreted it as another path. Redirecting to the canonical path would select a different key.
 pub fn reject_ambiguous_key(sent: &str) -> Option<Response<ResponseBody>> {
     let expanded = path::expand_synonyms(sent)?;
     if !expanded.starts_with(KEY_PREFIX) && !path::clean(&expanded).starts_with(KEY_PREFIX) {

@@ -5,7 +5,7 @@ use metastore_revision_model::key_encoding;
 
 use super::problem::Problem;
 
-/// More than any resource has.
+/// The limit on query parameters. No resource accepts this many.
 const PARAMETERS_MAX: usize = 16;
 
 /// The parameters of one request.

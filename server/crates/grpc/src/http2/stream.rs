@@ -24,7 +24,7 @@ use crate::protocol::PREFACE;
 /// The read budget of one poll. Without it, a client that keeps sending would starve the other
 /// connections on its thread.
 const READ_BUDGET_BYTES: usize = 128 * 1024;
-/// What starting a request takes from that budget, besides its bytes.
+/// Each new request is charged this much against the read budget, in addition to its bytes.
 const REQUEST_COST_BYTES: usize = 1024;
 /// Backpressure threshold: writes wait once this many bytes are unsent. The buffer may exceed it by
 /// one frame.

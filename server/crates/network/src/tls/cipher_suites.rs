@@ -49,7 +49,8 @@ const SUPPORTED: &[(&str, SupportedCipherSuite)] = &[
 ];
 
 /// Suites that etcd accepts and rustls does not implement, because they lack forward secrecy or use
-/// CBC, 3DES or RC4. Many manifests list one beside the suites that clients really use.
+/// CBC, 3DES or RC4. They are skipped instead of rejected, because many manifests list one of them
+/// next to the suites that clients really use.
 const SKIPPED: &[&str] = &[
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",

@@ -18,8 +18,8 @@ pub(super) static IDENTITIES: FilesInUse<CertifiedKey> = FilesInUse::new();
 /// The CA files of all listeners and dialers.
 pub(super) static CA_FILES: FilesInUse<TrustStore> = FilesInUse::new();
 
-/// A list of watched files. An entry ends with its listener or dialer, so that a certificate that
-/// was only needed for discovery, for example, is not reported afterwards.
+/// A list of watched files. An entry is removed when its listener or dialer is dropped, so that a
+/// certificate that was only needed for discovery, for example, is not reported afterwards.
 pub(super) struct FilesInUse<T>(Mutex<Vec<Weak<WatchedFiles<T>>>>);
 
 impl<T: Send + Sync + 'static> FilesInUse<T> {

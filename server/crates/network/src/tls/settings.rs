@@ -81,8 +81,9 @@ impl TlsSettings {
         self.client_cert_auth || self.trusted_ca_file.is_some()
     }
 
-    /// Whether a TLS listener keeps strangers out. Without a CA file, it accepts certificates from
-    /// any public CA. Without its own certificate, it uses auto TLS, which verifies nobody.
+    /// Whether a TLS listener admits only clients with a certificate from a CA that the
+    /// administrator chose. Without a CA file, it accepts certificates from any public CA. Without
+    /// a certificate of its own, it uses auto TLS, which does not verify clients.
     #[must_use]
     pub fn rejects_anonymous_clients(&self) -> bool {
         self.trusted_ca_file.is_some() && !self.is_empty()

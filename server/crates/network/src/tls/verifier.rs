@@ -71,8 +71,9 @@ enum AllowedNames {
     HostNames(Vec<String>),
 }
 
-/// As in etcd's `NewCertPool`, a file without PEM data trusts nobody. That holds only at first: if
-/// the file becomes empty later, it is probably being replaced, and the old CAs stay in use.
+/// As in etcd's `NewCertPool`, a file without PEM data means that no CA is trusted. This applies
+/// only to the first read. If the file becomes empty later, it is probably being replaced, so the
+/// old CAs stay in use.
 fn watch_ca_file(path: &Path) -> Result<WatchedFiles<TrustStore>, TlsError> {
     let is_first_read = AtomicBool::new(true);
     let name = path.display().to_string();

@@ -68,7 +68,7 @@ use self::options::Options;
 use self::upstream_kv::UpstreamKv;
 use self::watch::{RECEIVE_BYTES_MAX, WatchProxy};
 
-/// The most that a client may send on a stream ahead of what the cluster has taken.
+/// The most bytes of a client's stream that are buffered until the cluster accepts them.
 const BACKLOG_BYTES_MAX: u64 = 64 << 20;
 use crate::command_line;
 use crate::srv_discovery::SrvDiscovery;
