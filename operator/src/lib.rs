@@ -64,7 +64,7 @@ pub mod testing {
     pub use crate::observe::{image_tag, observe_pod, summarize_backups};
     pub use crate::persisted_state::{data as state_data, read as read_state};
     pub use crate::reconcile::{reconcile, reconcile_once, should_write_counters};
-    pub use crate::schedules::{reconcile_schedule, reconcile_schedule_once};
+    pub use crate::schedules::{may_come_back, reconcile_schedule, reconcile_schedule_once};
     pub use crate::telemetry::Telemetry;
     pub use crate::users::{UserAdmin, reconcile_user, sync_users};
 }

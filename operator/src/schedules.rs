@@ -295,7 +295,7 @@ fn new_backup(
 
 /// Whether the backup's artifact was found to be missing less than a week ago. The store may have
 /// been misconfigured, and this may be the last good backup, so it must not expire yet.
-fn may_come_back(backup: &MetaStoreBackup, now: Timestamp) -> bool {
+pub fn may_come_back(backup: &MetaStoreBackup, now: Timestamp) -> bool {
     const GRACE_PERIOD: jiff::SignedDuration = jiff::SignedDuration::from_hours(7 * 24);
     let mut conditions = backup.status.iter().flat_map(|status| &status.conditions);
     conditions.any(|condition| {
@@ -325,32 +325,5 @@ fn scheduled_backup(backup: &MetaStoreBackup, is_own: bool) -> ScheduledBackup {
         is_own,
         phase: status.phase,
         run_now: backup.annotations().get(names::RUN_NOW_ANNOTATION).cloned(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_missing_artifact_may_come_back_for_a_week() {
-        let check = |reason: &str, now: &str| {
-            let backup = serde_json::json!({
-                "metadata": {},
-                "spec": {"clusterRef": {"name": "a"}, "storeRef": {"name": "b"}},
-                "status": {"conditions": [{
-                    "type": "Verified", "status": "False", "reason": reason, "message": "",
-                    "lastTransitionTime": "2027-01-01T00:00:00Z",
-                }]},
-            });
-            may_come_back(
-                &serde_json::from_value(backup).unwrap(),
-                now.parse().unwrap(),
-            )
-        };
-
-        assert!(check("ArtifactUnavailable", "2027-01-07T00:00:00Z"));
-        assert!(!check("ArtifactUnavailable", "2027-01-09T00:00:00Z"));
-        assert!(!check("Other", "2027-01-02T00:00:00Z"));
     }
 }

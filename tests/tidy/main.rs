@@ -183,8 +183,8 @@ const DETERMINISTIC_CRATES: &[&str] = &[
     "metastore-operator-resources",
 ];
 
-/// Returns the dependencies of each workspace crate, without dev-dependencies.
-fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
+/// Returns the packages of the workspace, as `cargo metadata` describes them.
+fn packages() -> Vec<serde_json::Value> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
         .current_dir(root())
@@ -200,6 +200,12 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     metadata["packages"]
         .as_array()
         .expect("a list of packages")
+        .clone()
+}
+
+/// Returns the dependencies of each workspace crate, without dev-dependencies.
+fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
+    packages()
         .iter()
         .map(|package| {
             let name = package["name"]
@@ -536,6 +542,39 @@ fn every_crate_has_documentation() {
         .map(|path| path.display().to_string())
         .collect();
     assert_no_violations(&problems, "crate-level documentation is missing in:");
+}
+
+/// Some targets have `test = false`, to save build time. Cargo silently ignores a unit test in such
+/// a target, so the test would never run.
+#[test]
+fn no_unit_test_is_in_a_target_whose_tests_are_disabled() {
+    let packages = packages();
+    let disabled_targets = packages
+        .iter()
+        .flat_map(|package| package["targets"].as_array().expect("a list of targets"))
+        .filter(|target| target["test"] == false && target["kind"][0] != "test");
+
+    let mut problems = Vec::new();
+    for target in disabled_targets {
+        let entry_point = Path::new(target["src_path"].as_str().expect("a path"));
+        let directory = entry_point.parent().expect("a file is in a directory");
+
+        // The modules beside a `lib.rs` belong to the library, and not to a `main.rs` there.
+        let has_modules = entry_point.ends_with("lib.rs")
+            || (entry_point.ends_with("main.rs") && !directory.join("lib.rs").exists());
+        let mut files = vec![entry_point.to_owned()];
+        if has_modules {
+            files = files_with_extension(directory.to_str().expect("a UTF-8 path"), "rs");
+            files.retain(|path| !root().join(path).starts_with(directory.join("bin")));
+        }
+
+        files.retain(|path| read(path).contains("#[cfg(test)]"));
+        problems.extend(files.iter().map(|path| path.display().to_string()));
+    }
+    assert_no_violations(
+        &problems,
+        "these unit tests never run; move them to tests/:",
+    );
 }
 
 #[test]

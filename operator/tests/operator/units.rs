@@ -4,8 +4,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use metastore_operator::testing::{
-    Telemetry, capabilities, check_crds, client_with_timeout, image_tag, is_superset, mirror_phase,
-    missing_field, observe_pod, read_state, state_data, summarize_backups,
+    Telemetry, capabilities, check_crds, client_with_timeout, image_tag, is_superset,
+    may_come_back, mirror_phase, missing_field, observe_pod, read_state, state_data,
+    summarize_backups,
 };
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
@@ -440,4 +441,26 @@ fn errors_back_off_unless_a_member_has_failed_the_request() {
 
     streaks.end(&failing);
     assert!(delay(&failing) <= 1.0);
+}
+
+#[test]
+fn a_missing_artifact_may_come_back_for_a_week() {
+    let check = |reason: &str, now: &str| {
+        let backup = json!({
+            "metadata": {},
+            "spec": {"clusterRef": {"name": "a"}, "storeRef": {"name": "b"}},
+            "status": {"conditions": [{
+                "type": "Verified", "status": "False", "reason": reason, "message": "",
+                "lastTransitionTime": "2027-01-01T00:00:00Z",
+            }]},
+        });
+        may_come_back(
+            &serde_json::from_value(backup).unwrap(),
+            now.parse().unwrap(),
+        )
+    };
+
+    assert!(check("ArtifactUnavailable", "2027-01-07T00:00:00Z"));
+    assert!(!check("ArtifactUnavailable", "2027-01-09T00:00:00Z"));
+    assert!(!check("Other", "2027-01-02T00:00:00Z"));
 }
