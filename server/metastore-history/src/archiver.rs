@@ -162,7 +162,12 @@ pub async fn run(
             .with_context(|| format!("cannot listen on {address}"))?;
         tokio::spawn(axum::serve(listener, router(archiver.clone())).into_future());
     }
-    tracing::info!(to = flags.to, is_encrypted = archiver.bucket.age_key.is_some(), spool = %spool_directory.display(), "archiving");
+    tracing::info!(
+        to = flags.to,
+        is_encrypted = archiver.bucket.age_key.is_some(),
+        spool = %spool_directory.display(),
+        "started archiving the cluster's changes"
+    );
 
     let shutdown_signal = stop_signal()?;
     let stop = CancellationToken::new();
@@ -172,7 +177,7 @@ pub async fn run(
         tokio::time::sleep(BUCKET_TIMEOUT).await;
         tracing::warn!(
             bytes = archiver.spool.bytes(),
-            "stopping with changes still in the spool"
+            "stopping before all changes were uploaded; the rest remain in --spool-dir"
         );
     };
     // Maintenance and request serving run as separate tasks, because they block while reading whole

@@ -167,7 +167,8 @@ enum Command {
     // The flags for Kubernetes objects are accepted but hidden, so that the error can say what to
     // do instead.
     #[command(
-        mut_arg("what", |what| what.help("incident/ID, key=KEY, prefix=PREFIX, or revert=FILE (an earlier undo)")),
+        mut_arg("what", |what| what.help("What to restore: incident/ID (as `incidents` lists it), key=KEY, prefix=PREFIX, or \
+             revert=FILE (the file that an earlier undo saved, to revert that undo)")),
         mut_arg("namespace", |flag| flag.hide(true)),
         mut_arg("kubernetes_prefix", |flag| flag.hide(true))
     )]

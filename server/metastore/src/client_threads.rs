@@ -143,7 +143,11 @@ impl ClientThreads {
             let stream = match stream.detach() {
                 Ok(stream) => stream,
                 Err(error) => {
-                    tracing::warn!(%error, "failed to prepare a client connection");
+                    tracing::warn!(
+                        %error,
+                        "failed to pass a new client connection to the thread that would serve it; \
+                         closing the connection"
+                    );
                     continue;
                 }
             };

@@ -62,7 +62,10 @@ fn main() -> ExitCode {
     let requested = config.memory_budget_bytes;
     let memory = MemoryBudget::from_option(requested);
     if requested == 0 || requested == memory.budget_bytes {
-        tracing::info!(bytes = memory.budget_bytes, "memory budget");
+        tracing::info!(
+            bytes = memory.budget_bytes,
+            "set the memory budget, from which cache sizes and throttling limits are derived"
+        );
     } else {
         tracing::warn!(
             requested,

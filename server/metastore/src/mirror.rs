@@ -110,7 +110,8 @@ pub async fn serve_on_source_address(
     let members: Result<Vec<_>, _> = endpoints.iter().map(client_for).collect();
     tracing::info!(
         address = socket.address(),
-        "waiting for the source cluster to release the address"
+        "live migration: waiting for the source cluster to release the address; this member will \
+         then serve clients on it"
     );
 
     let mut free_since = None;

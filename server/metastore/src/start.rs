@@ -224,7 +224,11 @@ fn start_mirror(member: &Member, source: &Source, directory: PathBuf) -> Option<
         }
         Ok(None) => None,
         Err(error) => {
-            tracing::warn!(%error, "--mirror-endpoints cannot be used");
+            tracing::warn!(
+                %error,
+                "--mirror-endpoints cannot be used; this member starts without a connection to the \
+                 source cluster"
+            );
             None
         }
     }

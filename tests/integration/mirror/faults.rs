@@ -682,7 +682,7 @@ async fn only_one_of_several_concurrent_cutovers_succeeds() {
         for output in &outputs {
             let text = String::from_utf8_lossy(&output.stderr);
             assert!(
-                !text.contains("cancelled, the authoritative cluster has not changed"),
+                !text.contains("cancelled, so the same cluster as before is authoritative"),
                 "{text}"
             );
         }

@@ -1068,7 +1068,7 @@ async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
         );
 
         cluster.restart_all().await;
-        wait_for_log(&cluster.members[0], &["a quorum has confirmed the leader"]).await;
+        wait_for_log(&cluster.members[0], &["the leader is still current"]).await;
         assert_heals(&cluster.members[0], "after the failed attempts").await;
     })
     .await;

@@ -689,7 +689,8 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         tracing::info!(
             entries,
             purged,
-            "the latest snapshot is older than the first log entry; building a new one"
+            "the latest snapshot ends before the Raft log begins, so a follower could not catch \
+             up from it; building a new snapshot"
         );
         let mut builder = self.get_snapshot_builder().await;
         builder.build_snapshot().await.map(Some)

@@ -9,11 +9,11 @@ use metastore_proto::MemberId;
 pub(crate) enum MessageError {
     #[error(transparent)]
     Decode(#[from] prost::DecodeError),
-    #[error("entry {0}: {1}")]
+    #[error("cannot decode Raft log entry {0}: {1}")]
     Entry(u64, prost::DecodeError),
     #[error("the {0} message lacks the vote field")]
     MissingVoteField(&'static str),
-    #[error("no {0}")]
+    #[error("the message has no {0}")]
     Missing(&'static str),
     #[error("unknown control call {0}")]
     UnknownMethod(u32),

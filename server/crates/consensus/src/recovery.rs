@@ -204,8 +204,8 @@ impl RecoveryGate {
             let target = confirmation.last_log.map(log_id_from_message).map(position);
             tracing::info!(
                 until = ?target,
-                "a quorum has confirmed the leader; this member is now recovering its lost log \
-                 entries from that leader"
+                "a quorum has confirmed that the leader is still current; this member is now \
+                 recovering its lost log entries from that leader"
             );
             self.transition(Some(Recovery::CatchingUp(target))).await;
         }

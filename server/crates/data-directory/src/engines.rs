@@ -327,7 +327,11 @@ impl EngineDirectory {
         {
             return Ok(applied);
         }
-        tracing::warn!(file = %marker.display(), "rebuilding a snapshot's damaged COMPLETE file");
+        tracing::warn!(
+            file = %marker.display(),
+            "the file that marks a snapshot as complete is missing or damaged; verifying the \
+             snapshot in order to write the file again"
+        );
         let applied = self.verify(directory, &mut |_| Ok(()))?;
         write_marker(directory, &applied)?;
         Ok(applied)
@@ -600,12 +604,17 @@ fn remove_when_unused<T: ?Sized + Send + Sync + 'static>(
             tracing::warn!(
                 directory = %directory.display(),
                 %error,
-                "cannot remove replaced files; will retry at the next startup"
+                "cannot remove the files of an old store or snapshot that is no longer used; will \
+                 retry at the next startup"
             );
         }
     };
     let thread = thread::Builder::new().name("old-files".into());
     if let Err(error) = thread.spawn(remove) {
-        tracing::warn!(%error, "cannot spawn the cleanup thread; replaced files stay until the next startup");
+        tracing::warn!(
+            %error,
+            "cannot spawn the thread that removes an old store or snapshot; its files stay until \
+             the next startup"
+        );
     }
 }

@@ -352,7 +352,10 @@ impl Health {
                 .corruption
                 .take_if(|corruption| corruption.kind == CorruptionKind::Log);
         })?;
-        tracing::info!("finished storage repair; a snapshot replaces the damaged entries");
+        tracing::info!(
+            "finished storage repair; the damaged Raft log entries were deleted, and a snapshot \
+             has their changes"
+        );
         event(Level::Info, "Storage repaired".to_owned());
         Ok(())
     }
@@ -424,7 +427,8 @@ impl Health {
             if known.state == State::Intact {
                 tracing::warn!(
                     reason = known.reason,
-                    "the storage is intact: the error was transient"
+                    "a verification has passed, so the storage is intact: the error was \
+                     transient"
                 );
                 record.corruption = None;
             } else if known.state == State::Damaged && before != State::Damaged {

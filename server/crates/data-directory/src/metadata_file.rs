@@ -81,7 +81,12 @@ pub(crate) fn read<T: Serialize + DeserializeOwned>(path: &Path) -> io::Result<O
         }
         (Ok(value), _) => value,
         (Err(reason), Ok(value)) => {
-            tracing::warn!(file = %path.display(), %reason, "restoring a metadata file from its copy");
+            tracing::warn!(
+                file = %path.display(),
+                %reason,
+                "a metadata file is unreadable or damaged; restoring it from the .copy file next \
+                 to it"
+            );
             value
         }
         _ if is_missing(&primary) && is_missing(&copy) => return Ok(None),

@@ -265,7 +265,8 @@ impl Storage {
 
         tracing::warn!(
             reason,
-            "starting storage repair; purging the applied part of the log"
+            "starting storage repair; the Raft log is damaged, so its applied entries are being \
+             replaced with a snapshot"
         );
         // A single member can safely lose its vote, because there is no other candidate.
         let needs_vote = tail.may_lack_vote() && !self.health.peers().is_empty();
@@ -454,7 +455,10 @@ impl Storage {
         log_repair_start(reason, &self.quarantine_name());
         self.quarantine_store(to_quarantine)?;
         self.health.update(|record| record.corruption = None)?;
-        tracing::info!("finished storage repair; replaying the snapshot and the log");
+        tracing::info!(
+            "finished storage repair; rebuilding the store from this member's own Raft log and \
+             snapshot"
+        );
         Ok(true)
     }
 

@@ -384,7 +384,11 @@ pub fn receive(
         let result = match socket.attach() {
             Ok(socket) => serve_socket(socket, reception, &endpoint, &context).await,
             Err(error) => {
-                tracing::warn!(%error, "failed to register a connection");
+                tracing::warn!(
+                    %error,
+                    "failed to register a client connection with the async runtime; closing the \
+                     connection"
+                );
                 return;
             }
         };

@@ -73,6 +73,6 @@ async fn check_log_files(member: &Arc<Member>) {
 pub(crate) async fn flush(member: &Member) {
     let engine = member.keyspace.reader().engine();
     if let Ok(Err(error)) = spawn_blocking(move || engine.flush()).await {
-        tracing::warn!(%error, "cannot flush the store");
+        tracing::warn!(%error, "cannot flush the store's recent writes to disk");
     }
 }

@@ -322,7 +322,8 @@ impl Member {
     async fn purge_log(&self, reason: &str) {
         tracing::warn!(
             reason,
-            "starting storage repair; purging the applied part of the log"
+            "starting storage repair; the Raft log is damaged, so its applied entries are being \
+             replaced with a snapshot"
         );
         let consensus = &self.replication.consensus;
         consensus.abandon_all_segments();

@@ -85,7 +85,8 @@ fn watch_disk(member_directory: &Path, is_low: &watch::Sender<bool>) {
             if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(
                     %error,
-                    "cannot create the reserve file, which lets this member start on a full disk"
+                    "cannot create the reserve file, which sets disk space aside; without it, \
+                     this member may be unable to start if the disk fills up"
                 );
             }
             false

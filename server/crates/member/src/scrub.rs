@@ -115,7 +115,10 @@ impl Member {
         match &result {
             Ok(None) => {
                 self.health.record_clean_scrub();
-                tracing::info!(took = ?started.elapsed(), "finished scrub");
+                tracing::info!(
+                    took = ?started.elapsed(),
+                    "finished scrub: all stored data was read, and is intact"
+                );
             }
             Ok(Some(corruption)) => tracing::error!(corruption, "a scrub found corruption"),
             Err(error) => tracing::warn!(%error, "cannot complete a scrub"),

@@ -70,7 +70,12 @@ impl Recorder {
             match self.record_watch(source, &mut revision).await {
                 Ok(()) => {}
                 Err(error @ (IngestError::Request(_) | IngestError::Watch(_))) => {
-                    tracing::warn!(revision, %error, "cannot record the source's changes; retrying");
+                    tracing::warn!(
+                        revision,
+                        %error,
+                        "cannot record the changes that the source cluster makes while its \
+                         snapshot is being copied; retrying"
+                    );
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 Err(IngestError::Rejected(reason) | IngestError::Permanent(reason)) => {
@@ -189,7 +194,11 @@ impl Backlog {
                 Ok(_) => {}
                 // The snapshot came from a member that was behind the one that was watched.
                 Err(error @ MirrorError::Gap { .. }) => {
-                    tracing::warn!(%error, "cannot use the recorded changes of the source");
+                    tracing::warn!(
+                        %error,
+                        "the changes that were recorded during the copy of the source cluster do \
+                         not continue from its snapshot; requesting them from the source instead"
+                    );
                     break;
                 }
                 Err(error @ MirrorError::Diverged { .. }) => {

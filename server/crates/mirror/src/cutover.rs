@@ -74,7 +74,7 @@ pub enum CutoverError {
     #[error("the result is not known yet; run `mirror status` in a few seconds: {0}")]
     OutcomeUnknown(String),
     /// The attempt was aborted, and can be retried.
-    #[error("cancelled, the authoritative cluster has not changed: {0}")]
+    #[error("cancelled, so the same cluster as before is authoritative: {0}")]
     Aborted(String),
 }
 

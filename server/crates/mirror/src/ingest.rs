@@ -70,7 +70,7 @@ type WatchResponses = mpsc::Receiver<Result<WatchResponse, Status>>;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IngestError {
     /// A call to the source or to this cluster failed. May be transient.
-    #[error("a call to the source cluster, or to a quorum of this one, failed: {0}")]
+    #[error("a request to the source cluster or to this cluster failed: {0}")]
     Request(#[from] RequestError),
     /// A precondition is not met.
     #[error("{0}")]

@@ -16,7 +16,10 @@ use crate::engine::EngineError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MirrorError {
     /// Revisions were lost in transit, or the source was restored from a backup.
-    #[error("revision gap: received {received} after {current}")]
+    #[error(
+        "revision gap: the source cluster sent revision {received}, but the last revision here is \
+         {current}"
+    )]
     Gap {
         /// The last local revision.
         current: i64,

@@ -177,7 +177,7 @@ pub(crate) enum ScanError {
     #[error("the record of revision {0} is missing from the history")]
     MissingRecord(Revision),
     /// The read needs more work than a [`BudgetedView`] allows.
-    #[error("a read exceeded its budget")]
+    #[error("a read needed to scan more data than its limit allows")]
     OverBudget,
     #[error(transparent)]
     Engine(#[from] EngineError),

@@ -35,7 +35,7 @@ const DEFAULT_RETENTION_MS: i64 = 30 * DAY_MS;
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
 const SNAPSHOT_TASK: &str = "take a snapshot";
-const RETENTION_TASK: &str = "apply the retention";
+const RETENTION_TASK: &str = "apply the retention period";
 const CLEANUP_TASK: &str = "merge and delete files";
 
 /// Runs the maintenance loop. Never returns.
@@ -122,7 +122,7 @@ pub async fn run(archiver: &Archiver) {
                 if logged_retention_ms.replace(retention_ms) != Some(retention_ms) {
                     tracing::info!(
                         retention = format_duration(retention_ms),
-                        "files older than the retention will be deleted"
+                        "archive files older than the retention will be deleted"
                     );
                 }
                 if !is_standby {
@@ -366,7 +366,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
 async fn read_if_intact(bucket: &Bucket, name: &str) -> anyhow::Result<Option<History>> {
     match bucket.read(name).await {
         Err(error) if error.is::<UnreadableFile>() => {
-            tracing::warn!(%error, "skipping an unreadable file");
+            tracing::warn!(%error, "skipping an unreadable file of the archive");
             Ok(None)
         }
         read => read,
@@ -397,7 +397,8 @@ async fn replace_small_files(
             files,
             first,
             last,
-            "deleted small files whose changes are in a merged file"
+            "deleted small archive files, because their changes have been merged into a larger \
+             file"
         );
     }
     Ok(())

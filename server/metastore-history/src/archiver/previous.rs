@@ -325,7 +325,8 @@ impl<'a> PrevKvWatch<'a> {
                     self.cache = None;
                 } else {
                     tracing::info!(
-                        "taking previous values from the cache, so the watch no longer needs prev_kv"
+                        "all keys are cached, so the archiver now takes previous values from the \
+                         cache and watches without prev_kv, which reduces the load on the cluster"
                     );
                 }
                 return Ok(events);
@@ -333,7 +334,11 @@ impl<'a> PrevKvWatch<'a> {
             Err(error) if error.is::<Compacted>() => self.switch_revision = Some(self.revision + 1),
             Err(error) if self.watch.has_prev_kv => {
                 let error = crate::text::error_chain(&error);
-                tracing::warn!(error, "cannot fill the cache; falling back to prev_kv");
+                tracing::warn!(
+                    error,
+                    "cannot fill the cache of current values; falling back to prev_kv in the \
+                     watch, which puts more load on the cluster"
+                );
                 self.cache = None;
             }
             Err(error) => return Err(error),
@@ -369,7 +374,10 @@ impl<'a> PrevKvWatch<'a> {
         ) {
             return;
         }
-        tracing::info!("the keys do not fit into --cache-bytes; falling back to prev_kv");
+        tracing::info!(
+            "the keys do not fit into --cache-bytes; falling back to prev_kv in the watch, which \
+             puts more load on the cluster"
+        );
         if self.watch.has_prev_kv {
             self.cache = None;
             self.task = None;

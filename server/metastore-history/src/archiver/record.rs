@@ -36,7 +36,7 @@ const LEASES_TIMEOUT: Duration = Duration::from_secs(2);
 const LEASES_MAX: usize = 100_000;
 
 const WATCH_TASK: &str = "watch the cluster";
-const SPOOL_TASK: &str = "write to the spool";
+const SPOOL_TASK: &str = "write to the spool directory";
 
 /// Records the changes after `start` (default: now) until `stop` is cancelled, and flushes before
 /// returning.

@@ -153,7 +153,10 @@ impl<'a> Uploader<'a> {
                         .downcast_ref()
                         .is_some_and(|file: &UnreadableFile| !file.is_wrong_key) =>
                 {
-                    tracing::warn!(%error, "skipping a damaged spooled file");
+                    tracing::warn!(
+                        %error,
+                        "skipping a damaged file in --spool-dir without uploading it"
+                    );
                     Ok(None)
                 }
                 Err(error) => Err(error),
@@ -298,7 +301,12 @@ impl<'a> Uploader<'a> {
         if is_created && matches!(reason, StartReason::EmptyArchive) {
             tracing::info!(revision = file.base.revision, "starting the archive");
         } else if is_created {
-            tracing::warn!(timeline = number + 1, %reason, "starting a new timeline after a gap");
+            tracing::warn!(
+                timeline = number + 1,
+                %reason,
+                "the archive has a gap; starting a new timeline, which is a part of the archive \
+                 without gaps"
+            );
         }
 
         let mut progress = self.archiver.progress.lock();

@@ -66,7 +66,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command(
         &["rollback"],
         "",
-        "Roll back to a new etcd restored from a snapshot of this cluster. Briefly pauses writes. Once started, it continues after Ctrl-C",
+        "Reverse a live migration: roll back to a new etcd restored from a snapshot of this cluster. Briefly pauses writes. Once started, it continues after Ctrl-C",
         &[MAX_PAUSE_FLAG],
         |context| Box::pin(rollback(context)),
     ),

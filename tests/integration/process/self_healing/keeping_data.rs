@@ -292,7 +292,7 @@ async fn damage_in_applied_entries_does_not_block_a_member_replacement() {
 
         wait_for_log(
             &cluster.members[leader],
-            &["a snapshot replaces the damaged entries"],
+            &["the damaged Raft log entries were deleted"],
         )
         .await;
         load.wait_for_progress(5, "after the purge").await;
@@ -641,7 +641,7 @@ async fn an_interrupted_repair_does_not_resume_without_the_wal_volume() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopping_leader_does_not_hand_over_to_a_damaged_voter() {
+async fn a_stopping_leader_does_not_transfer_leadership_to_a_damaged_voter() {
     with_test_timeout(async {
         let (mut cluster, [leader, follower, down]) = cold_cluster(&[]).await;
         cluster.members[down].kill();

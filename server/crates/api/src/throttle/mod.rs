@@ -352,7 +352,7 @@ impl Throttle {
             resource,
             outcome,
             "heaviest-client" = client,
-            "throttling requests"
+            "throttling requests because one of this member's resources is exhausted"
         );
         let text = format!(
             "Requests are being {outcome} because the resource {resource} is exhausted; the \

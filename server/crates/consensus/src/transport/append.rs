@@ -398,7 +398,7 @@ impl PeerLink {
 
 #[derive(Debug, thiserror::Error)]
 enum ResponseError {
-    #[error("the member is recovering")]
+    #[error("the member is recovering lost log entries")]
     Recovering,
     #[error("{0}")]
     Failed(String),

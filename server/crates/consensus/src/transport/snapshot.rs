@@ -296,7 +296,7 @@ impl SnapshotService {
             let allowed = self.recovery.can_acknowledge_leader();
             allowed
                 .then_some(())
-                .ok_or_else(|| io::Error::other("the member is recovering"))
+                .ok_or_else(|| io::Error::other("the member is recovering lost log entries"))
         };
         check_recovery()?;
 
