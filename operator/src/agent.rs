@@ -161,7 +161,8 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
         tracing::info!(
             ?snapshot,
             ?live,
-            "cannot confirm the snapshot's hash; taking another snapshot"
+            "the member's HashKV is unavailable or differs from the snapshot's, which a \
+             concurrent write or compaction can cause; taking another snapshot"
         );
         let next_file = file.with_extension("next");
         let now = Timestamp::now();
@@ -255,7 +256,10 @@ async fn live_hash(settings: &AgentSettings, snapshot: KvHash) -> anyhow::Result
     let revision = if is_compacted { 0 } else { snapshot.revision };
     let live = client.hash_kv(revision).await?;
     if live.revision != snapshot.revision {
-        bail!("a key was written between the snapshot and the hash");
+        bail!(
+            "a key was written after the snapshot was taken, so the member's current hash cannot \
+             be compared with the snapshot's"
+        );
     }
     Ok(live)
 }
@@ -327,8 +331,11 @@ pub async fn download_snapshot(
         };
         let hash = client.hash_kv(revision).await;
         let hash = hash.inspect_err(|error| {
-            tracing::info!(%error, "failed to get the member's \
-            hash; retrying after the download")
+            tracing::info!(
+                %error,
+                "failed to get the member's HashKV; retrying after the snapshot has been \
+                 downloaded"
+            )
         });
         Ok(hash.ok())
     };

@@ -443,7 +443,9 @@ impl Applier<'_> {
                 let claim = claim.name_any();
                 tracing::info!(
                     claim,
-                    "keeping a PVC that is a copy, or has another cluster's data"
+                    "not deleting a PVC that has this cluster's labels: it is a copy of a \
+                     member's PVC under another name, or it holds the data of a cluster with \
+                     another ID"
                 );
                 continue;
             }

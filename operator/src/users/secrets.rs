@@ -97,8 +97,9 @@ impl<'a> UserSecrets<'a> {
             }
             Some(secret) if !self.may_add_keys(secret, user) => {
                 let remark = format!(
-                    "the operator only reads the password from the Secret {name}, because it has \
-                     an owner or other keys, or is immutable"
+                    "the operator only reads the password from the Secret {name}, and does not \
+                     add the connection settings, because the Secret has an owner or other keys, \
+                     or is immutable"
                 );
                 return Ok((secret.clone(), Some(remark)));
             }

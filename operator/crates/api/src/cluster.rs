@@ -123,8 +123,8 @@ pub struct ClusterSpec {
     /// The volume of each member.
     #[serde(default)]
     pub storage: StorageSpec,
-    /// Settings for the Pods of members, backups, restores and the archiver. Mutable; triggers a
-    /// rolling restart.
+    /// Settings for the Pods of members, backups, restores and the archiver (the process that
+    /// `history` enables). Mutable; triggers a rolling restart.
     #[serde(default)]
     pub pods: PodsSpec,
     /// Server configuration. Mutable; triggers a rolling restart.
@@ -1152,7 +1152,8 @@ impl Default for NetworkPolicySpec {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct MonitoringSpec {
-    /// Whether to create Prometheus Operator PodMonitors for the members and the archiver.
+    /// Whether to create Prometheus Operator PodMonitors for the members and, with `spec.history`,
+    /// for the archiver.
     pub pod_monitor: MonitorMode,
     /// Additional PodMonitor labels for Prometheus to select on. They override the operator's
     /// `monitoring.labels`.

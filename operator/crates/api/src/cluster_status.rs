@@ -99,7 +99,7 @@ pub enum Phase {
     Running,
     /// Members are being added, removed or restarted.
     Updating,
-    /// A member is missing.
+    /// There is a quorum, but a voter is not serving or an alarm is active.
     Degraded,
     /// There is no quorum.
     Unavailable,
@@ -107,7 +107,8 @@ pub enum Phase {
     Hibernated,
     /// Reconciliation is paused.
     Paused,
-    /// The operator makes no changes, because the members report conflicting state.
+    /// The operator makes no changes, because members report an unexpected cluster ID, or because
+    /// their Pods are ready but it cannot reach any of them.
     Frozen,
     /// The spec is invalid.
     Rejected,

@@ -95,8 +95,10 @@ pub struct HistoryStatus {
 #[x_kube(validation = Rule::new("self.dryRun || has(self.expiresAt)").message("expiresAt must be set, unless dryRun is true").field_path(".expiresAt"))]
 #[serde(rename_all = "camelCase")]
 pub struct UndoTask {
-    /// What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS` of an earlier
-    /// undo. Keys that hold Kubernetes objects cannot be undone.
+    /// What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS`. An incident
+    /// is a group of related deletions or bulk edits, as `kubectl metastore incidents` lists it.
+    /// `revert` takes the revisions that an earlier undo wrote, and reverts that undo. Keys that
+    /// hold Kubernetes objects cannot be undone.
     #[schemars(
         regex(pattern = r"^(incident/.|key=.|prefix=|revert=[0-9])"),
         length(max = 4096)

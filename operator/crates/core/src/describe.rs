@@ -131,7 +131,9 @@ impl Display for StartMode {
         f.write_str(match self {
             Self::Bootstrap => "bootstrap the cluster",
             Self::Join(_) => "join the cluster",
-            Self::Run => "start only with its existing data",
+            Self::Run => {
+                "start only with its existing data, and neither bootstrap nor join a cluster"
+            }
         })
     }
 }

@@ -435,7 +435,10 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
 
 fn members_spread(context: &Context<'_>) -> ConditionDraft {
     if context.spec.pods.spread == Spread::Off || context.spec.replicas == 1 {
-        return true_condition(reasons::DISABLED, "spreading is disabled");
+        return true_condition(
+            reasons::DISABLED,
+            "spreading across nodes is disabled, because pods.spread is Off or replicas is 1",
+        );
     }
     match domains_with_quorum(context).first() {
         Some(FailureDomain {
@@ -925,7 +928,7 @@ fn paused(context: &Context<'_>) -> ConditionDraft {
     } else if context.observed.is_paused_by_annotation {
         true_condition(
             reasons::ANNOTATION,
-            "the cluster is paused by an annotation",
+            "the cluster is paused by the annotation metastore.io/paused",
         )
     } else {
         false_condition(reasons::AS_EXPECTED, "the operator manages the cluster")

@@ -15,8 +15,8 @@ use crate::shell::run_connected;
 pub(crate) struct Keys {
     /// The cluster.
     pub(crate) cluster: String,
-    /// The keys: incident/ID, key=KEY, prefix=PREFIX, namespace/NAME, crd/NAME, or objects such as
-    /// deployment/front.
+    /// The keys: incident/ID (as `incidents` lists it), key=KEY, prefix=PREFIX, namespace/NAME,
+    /// crd/NAME, or Kubernetes objects such as deployment/front.
     target: String,
     /// The namespace of the Kubernetes objects that are stored in the cluster. This differs from
     /// --namespace, which is the namespace of the MetaStoreCluster.

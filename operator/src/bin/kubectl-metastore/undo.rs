@@ -20,7 +20,8 @@ const EXIT_INCOMPLETE: u8 = 3;
 pub(crate) struct Options {
     /// The cluster.
     cluster: String,
-    /// The keys: incident/ID, key=KEY, prefix=PREFIX, or revert=REVISIONS of an earlier undo.
+    /// The keys: incident/ID (as `incidents` lists it), key=KEY, prefix=PREFIX, or revert=REVISIONS
+    /// (the revisions that an earlier undo wrote, to revert that undo).
     #[arg(value_parser = parse_target)]
     target: String,
     /// Point in time to restore: a revision, an RFC 3339 timestamp, or an age such as 2h. Default:

@@ -44,7 +44,7 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
         (false, false) if context.rejection.is_some() || may_yet_be_rejected => return None,
         (false, present) if present != deletes_data => Step::act(
             set_finalizer(deletes_data),
-            "the finalizer must match the deletion policy",
+            "the cluster needs the finalizer only while deletion.policy is Delete",
         ),
         (false, _) => return None,
     })

@@ -120,7 +120,8 @@ fn wait_for_first_start(
     {
         Step::act(
             Action::set_start_mode(name, StartMode::Join(members), None),
-            "the member list has changed since the new member was added",
+            "the member list has changed since the new member was added: updating its \
+             initial-cluster setting",
         )
     } else if is_on_lost_node(context, member) {
         remove("the node of the new member is unresponsive: replacing the member")
@@ -206,7 +207,9 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
         }
         None => remove("the learner has lost its StatefulSet"),
         Some(member) if has_lost_volume(member) => remove("the learner has lost its volume"),
-        Some(member) if member.is_fenced && member.pod.is_none() => remove("the learner is fenced"),
+        Some(member) if member.is_fenced && member.pod.is_none() => {
+            remove("the learner is fenced (stopped until it is replaced)")
+        }
         Some(member) if is_on_lost_node(context, member) => {
             remove("the node of the learner is unresponsive: replacing the learner")
                 .degraded(reasons::NODE_LOST)

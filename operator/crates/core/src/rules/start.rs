@@ -56,7 +56,11 @@ pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
             name: former.name.clone(),
             deletes_claim: should_delete_claims(context),
         };
-        let step = Step::act(action, "the first member has been replaced");
+        let step = Step::act(
+            action,
+            "another member is now bootstrapping the cluster: deleting the member that tried \
+             before",
+        );
         return Some(step.member_operation(reasons::BOOTSTRAPPING, &persisted.seed));
     }
 

@@ -29,7 +29,8 @@ pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
         (true, true) => match context.observed.login {
             LoginState::OnlyRoot => Some(Step::act(
                 Action::EnableAuth,
-                "the operator's user is missing, or has a different password",
+                "the user that the operator logs in as is missing from the cluster, or has a \
+                 different password",
             )),
             // The Accepted condition reports a password that is too long. Trying to set it would
             // fail in every pass, and block all later rules.
