@@ -1290,14 +1290,14 @@ fn failed_transfer(seed: u64) -> Result<String, String> {
 /// The leader's links become slow, so it transfers leadership once. When it is made leader again on
 /// request, it remains the leader.
 fn slow_leader(seed: u64) -> Result<String, String> {
-    const HANDOVER_TICKS_MAX: u64 = 30 * ELECTION_TIMEOUT_MS;
+    const TRANSFER_TICKS_MAX: u64 = 30 * ELECTION_TIMEOUT_MS;
     let mut simulation = Simulation::new(seed, IDEAL);
     simulation.step_for(SETTLING_TICKS)?;
     let slow = simulation.wait_for_leader()?;
     let first_term = simulation.highest_term()?;
 
     simulation.network.slow_down(slow, ELECTION_TIMEOUT_MS / 8);
-    simulation.step_for(HANDOVER_TICKS_MAX)?;
+    simulation.step_for(TRANSFER_TICKS_MAX)?;
     let leader = simulation.wait_for_leader()?;
     let term = simulation.highest_term()?;
     if leader == slow || term != first_term + 1 {
@@ -1307,7 +1307,7 @@ fn slow_leader(seed: u64) -> Result<String, String> {
     }
 
     simulation.transfer_leadership(slow);
-    simulation.step_for(HANDOVER_TICKS_MAX)?;
+    simulation.step_for(TRANSFER_TICKS_MAX)?;
     if simulation.wait_for_leader()? != slow {
         return Err(format!("{slow} was made leader, and has handed over"));
     }
@@ -1614,7 +1614,7 @@ fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
 
 #[test]
 #[ignore = "slow"]
-fn a_slow_leader_hands_over_unless_it_was_chosen() {
+fn a_slow_leader_transfers_leadership_unless_it_was_chosen() {
     check([metastore_tests::seed()], slow_leader);
 }
 

@@ -78,7 +78,7 @@ fn a_follower_with_a_stalled_disk_stops_serving_and_returns() {
 
 #[test]
 #[ignore = "slow"]
-fn a_leader_with_a_stalled_disk_hands_over_and_returns() {
+fn a_leader_with_a_stalled_disk_transfers_leadership_and_returns() {
     check([metastore_tests::seed()], |seed| {
         stall(Simulation::new(seed, IDEAL), true)
     });

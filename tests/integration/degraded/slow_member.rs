@@ -93,7 +93,7 @@ fn watch_request() -> pb::WatchCreateRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn a_member_with_a_frozen_disk_lets_its_clients_go_and_returns() {
+async fn a_member_with_a_frozen_disk_stops_serving_and_returns() {
     if !can_freeze_disks() {
         return;
     }
@@ -239,16 +239,16 @@ async fn members_keep_their_clients_if_all_disks_are_frozen() {
 /// The pauses are long, so that they stand out on a busy machine, but cause no election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_starved_leader_hands_over() {
-    const HANDOVER_TIMEOUT: Duration = Duration::from_secs(150);
-    metastore_tests::with_test_timeout(2 * HANDOVER_TIMEOUT, async {
+async fn a_starved_leader_transfers_leadership() {
+    const TRANSFER_TIMEOUT: Duration = Duration::from_secs(150);
+    metastore_tests::with_test_timeout(2 * TRANSFER_TIMEOUT, async {
         let flags = ["--heartbeat-interval=200", "--election-timeout=3000"];
         let mut cluster = Cluster::start_with(Binary::MetaStore, 3, &flags).await;
         let starved = cluster.leader().await;
         let client = cluster.members[(starved + 1) % 3].client();
         let first = client.status().await.unwrap();
 
-        let deadline = Instant::now() + HANDOVER_TIMEOUT;
+        let deadline = Instant::now() + TRANSFER_TIMEOUT;
         let member = &mut cluster.members[starved];
         while [0, first.leader].contains(&client.status().await.unwrap().leader) {
             assert!(Instant::now() < deadline, "{}", member.log());

@@ -467,7 +467,7 @@ async fn unread_watches_of_one_large_value_stay_within_the_budget() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sizes_that_strangers_only_announce_turn_nobody_away() {
+async fn sizes_announced_by_unauthenticated_clients_cause_no_rejections() {
     with_test_timeout(async {
         let member = start_with_budget(128).await;
         let client = member.client();

@@ -19,7 +19,7 @@ step "the archiver is enabled" enable_archiver
 step "clients write and read" start_clients core-clients https://example:2379
 
 # The namespace denies all ingress, and the operator's NetworkPolicy opens all but the peer port.
-is_closed_to_strangers() {
+rejects_unauthenticated_clients() {
     local pod ip url
     pod=$(leader example)-0
     ip=$(field pod "$pod" '{.status.podIP}')
@@ -35,7 +35,7 @@ is_closed_to_strangers() {
     if curl -fsS --insecure --max-time 30 "$url"; then return 1; fi
     in_shell example metastorectl auth status | grep "Authentication Status: true"
 }
-step "the cluster is closed to strangers" is_closed_to_strangers
+step "the cluster rejects unauthenticated clients" rejects_unauthenticated_clients
 
 # The commands are those of docs/guides/applications.md.
 as_shop() { kubectl exec deployment/shop -- metastorectl "$@"; }
