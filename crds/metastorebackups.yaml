@@ -38,15 +38,15 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          One backup of a MetaStoreCluster. It may outlive the cluster, and its artifact
-          outlives this object.
+          One backup of a MetaStoreCluster. It may outlive the cluster. Deleting this
+          object does not delete its artifact, the snapshot file in the backup store.
         properties:
           spec:
             description: |-
-              A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact (the
-              snapshot file) in the backup store. The operator deletes both artifact and object when the
-              schedule's retention rules no longer cover the backup, or when you set the annotation
-              `metastore.io/expired: "true"`.
+              A backup of a cluster. Its data is in a snapshot file, called the artifact, in a backup store.
+              Deleting this object, its namespace or the CRD does not delete the artifact. The operator
+              deletes both the artifact and this object when the schedule's retention rules no longer cover
+              the backup, or when you set the annotation `metastore.io/expired: "true"`.
             properties:
               clusterRef:
                 description: The cluster, in the same namespace. Immutable.
@@ -93,8 +93,9 @@ spec:
                 type: string
               checkedAt:
                 description: |-
-                  When the operator last looked for the artifact of a verified backup. It does so after two
-                  hours, and then at growing intervals of up to a day. Absent before the first time.
+                  When the operator last checked that the artifact of a verified backup still exists. The
+                  first check runs two hours after the backup, and the interval then grows to one day. Absent
+                  until the first check.
                 format: date-time
                 nullable: true
                 type: string
@@ -330,7 +331,7 @@ spec:
                     type: array
                 type: object
               restoreSeconds:
-                description: Duration of the test restore.
+                description: Duration of the test restore in seconds.
                 format: int64
                 nullable: true
                 type: integer
@@ -340,15 +341,17 @@ spec:
                 nullable: true
                 type: integer
               serverVersion:
-                description: MetaStore version of the member. Absent if its image is pinned by digest.
+                description: |-
+                  MetaStore version of the member that the backup was taken from. Absent if its image is
+                  pinned by digest.
                 nullable: true
                 type: string
               sha256:
-                description: Checksum of the artifact.
+                description: SHA-256 checksum of the artifact.
                 nullable: true
                 type: string
               sizeBytes:
-                description: Size of the artifact.
+                description: Size of the artifact in bytes.
                 format: int64
                 nullable: true
                 type: integer
@@ -359,8 +362,8 @@ spec:
                 type: string
               unconfirmed:
                 description: |-
-                  The object was recreated, as by Velero, and its artifact has not been found in the store
-                  since.
+                  True if this object was recreated, for example by Velero, and the operator has not yet
+                  confirmed that its artifact is in the backup store.
                 type: boolean
             type: object
         required:

@@ -229,7 +229,7 @@ spec:
                 nullable: true
                 type: string
               nextScheduleTime:
-                description: When the next one is due.
+                description: When the next backup is due.
                 format: date-time
                 nullable: true
                 type: string

@@ -91,20 +91,20 @@ spec:
                 properties:
                   mirror:
                     description: |-
-                      Live migration: mirrors a running etcd, which receives all writes until a `cutover`
-                      MetaStoreTask.
+                      Starts a live migration: the cluster mirrors a running etcd. All writes go to etcd until you
+                      create a MetaStoreTask with `cutover`.
                     nullable: true
                     properties:
                       allowAnonymousClients:
                         default: false
                         description: |-
-                          Allows `tlsSecretRef` although this cluster accepts clients or peers without a certificate.
-                          Anyone who can reach this cluster can then read and write etcd. Mutable.
+                          Allows `tlsSecretRef` to be set even though this cluster accepts clients or peers without a
+                          certificate. Anyone who can reach this cluster can then read and write etcd. Mutable.
                         type: boolean
                       endpoints:
                         description: |-
-                          Client URLs of the etcd members, such as `https://etcd-0.etcd-headless:2379`. Do not use etcd's client Service,
-                          which is later redirected to this cluster.
+                          Client URLs of the etcd members, such as `https://etcd-0.etcd-headless:2379`. Do not use
+                          etcd's client Service, because the migration later redirects it to this cluster.
                         items:
                           maxLength: 512
                           pattern: ^(https?://)?[^\s/,]+/?$
@@ -188,9 +188,9 @@ spec:
                         - storeRef
                         type: object
                       source:
-                        description: >-
-                          An artifact or a history archive in a backup store. No MetaStoreBackup is
-                          needed.
+                        description: |-
+                          An artifact (a backup's snapshot file) or a history archive in a backup store. No
+                          MetaStoreBackup is needed.
                         nullable: true
                         properties:
                           artifact:
@@ -269,9 +269,9 @@ spec:
                 properties:
                   auditLevel:
                     default: admin
-                    description: >-
-                      Which calls get a line in the members' logs. Changing it restarts the members
-                      one by one.
+                    description: |-
+                      Which requests the members record in their logs, for auditing. Changing it restarts the
+                      members one by one.
                     enum:
                     - none
                     - admin
@@ -352,8 +352,8 @@ spec:
                         5000000000
                       messageExpression: "self.map(key, key in [\"compact-hash-check-time\", \"compaction-sleep-interval\", \"corrupt-check-time\", \"downgrade-check-time\", \"grpc-keepalive-interval\", \"grpc-keepalive-min-time\", \"grpc-keepalive-timeout\", \"scrub-interval\", \"warning-apply-duration\", \"warning-unary-request-duration\", \"watch-progress-notify-interval\"] && !self[key].matches(r'^(0|[1-9][0-9]{0,17})$'), 'a duration must be in nanoseconds, as in the config file of etcd, such as 5000000000: ' + key)[0]"
                       rule: "!self.exists(key, key in [\"compact-hash-check-time\", \"compaction-sleep-interval\", \"corrupt-check-time\", \"downgrade-check-time\", \"grpc-keepalive-interval\", \"grpc-keepalive-min-time\", \"grpc-keepalive-timeout\", \"scrub-interval\", \"warning-apply-duration\", \"warning-unary-request-duration\", \"watch-progress-notify-interval\"] && !self[key].matches(r'^(0|[1-9][0-9]{0,17})$'))"
-                    - message: a switch must be true or false
-                      messageExpression: "self.map(key, key in [\"enable-distributed-tracing\", \"enable-early-watch-progress\", \"enable-grpc-gateway\", \"enable-http-cert-auth\", \"enable-log-rotation\", \"enable-pprof\", \"enable-slow-leader-transfer\", \"enable-ui\", \"memory-mlock\", \"pre-vote\", \"strict-reconfig-check\", \"ui-read-only\"] && !self[key].matches(r'^(true|false)$'), 'a switch must be true or false: ' + key)[0]"
+                    - message: a boolean must be true or false
+                      messageExpression: "self.map(key, key in [\"enable-distributed-tracing\", \"enable-early-watch-progress\", \"enable-grpc-gateway\", \"enable-http-cert-auth\", \"enable-log-rotation\", \"enable-pprof\", \"enable-slow-leader-transfer\", \"enable-ui\", \"memory-mlock\", \"pre-vote\", \"strict-reconfig-check\", \"ui-read-only\"] && !self[key].matches(r'^(true|false)$'), 'a boolean must be true or false: ' + key)[0]"
                       rule: "!self.exists(key, key in [\"enable-distributed-tracing\", \"enable-early-watch-progress\", \"enable-grpc-gateway\", \"enable-http-cert-auth\", \"enable-log-rotation\", \"enable-pprof\", \"enable-slow-leader-transfer\", \"enable-ui\", \"memory-mlock\", \"pre-vote\", \"strict-reconfig-check\", \"ui-read-only\"] && !self[key].matches(r'^(true|false)$'))"
                     - message: a list must be a JSON array of strings
                       messageExpression: "self.map(key, key in [\"cipher-suites\", \"log-outputs\"] && !self[key].matches(r'^\\[ *(\"[^\"]*\" *(, *\"[^\"]*\" *)*)?\\]$'), 'a list must be a JSON array of strings: ' + key)[0]"
@@ -391,8 +391,9 @@ spec:
                   quota:
                     description: |-
                       Store size above which writes are rejected. Defaults to 20% of the smallest volume, because
-                      the files on disk can reach five times the quota. A higher quota waits until the
-                      volumes are large enough. A lower one is rejected if the data does not fit.
+                      the files on disk can reach five times the quota. If you raise the quota, it takes effect
+                      once the volumes are large enough. If you lower it, the change is rejected unless the data
+                      fits.
                     maxLength: 32
                     nullable: true
                     pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
@@ -443,8 +444,8 @@ spec:
                   cacheSize:
                     description: |-
                       Size of the archiver's cache of current values. Load on the members is lower while all keys
-                      fit in the cache. Defaults to 128Mi or an eighth of the Pod's memory limit, whichever
-                      is less. `0` disables the cache.
+                      fit in the cache. Defaults to 128Mi or 1/8 of the Pod's memory limit, whichever is less. `0`
+                      disables the cache.
                     maxLength: 32
                     nullable: true
                     pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
@@ -452,8 +453,8 @@ spec:
                   interval:
                     default: 5s
                     description: |-
-                      Upload interval, from `1s` to `1m`. If the volumes of all members are lost, so are the
-                      changes since the last upload.
+                      Upload interval, from `1s` to `1m`. If the volumes of all members are lost, the changes
+                      since the last upload are lost too.
                     maxLength: 32
                     minLength: 1
                     pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -475,8 +476,8 @@ spec:
                   shortenRetention:
                     default: false
                     description: |-
-                      Allows a `retention` shorter than the one recorded in the archive. Older files are deleted
-                      immediately.
+                      Allows a `retention` shorter than the one recorded in the archive. Files older than the new
+                      retention are then deleted immediately.
                     type: boolean
                   storeRef:
                     description: |-
@@ -576,8 +577,9 @@ spec:
                     type: object
                   window:
                     description: |-
-                      When the operator may restart and defragment members on its own initiative. Defaults to any
-                      time.
+                      When the operator may perform rolling restarts, defragment members, and replace members to
+                      rebalance them or to change their storage class. Defaults to any time. Urgent restarts, such
+                      as those that raise the quota of a full store, do not wait for the window.
                     nullable: true
                     properties:
                       duration:
@@ -646,9 +648,9 @@ spec:
                         key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                   podMonitor:
                     default: Auto
-                    description: >-
-                      Whether to create Prometheus Operator PodMonitors for the members and the
-                      archiver.
+                    description: |-
+                      Whether to create Prometheus Operator PodMonitors for the members and, with `spec.history`,
+                      for the archiver. In YAML, write `"Off"` in quotes, or it is read as a boolean.
                     enum:
                     - Auto
                     - "Off"
@@ -664,7 +666,9 @@ spec:
                 properties:
                   clientNamespaces:
                     default: []
-                    description: Restricts the client port to the Pods in this namespace and in these.
+                    description: |-
+                      Restricts the client port to the Pods in the listed namespaces and in the cluster's own
+                      namespace.
                     items:
                       maxLength: 63
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -697,8 +701,8 @@ spec:
                   metricsNamespaces:
                     default: []
                     description: |-
-                      Restricts the metrics port to these namespaces, such as that of Prometheus, and to the
-                      operator.
+                      Restricts the metrics port to the operator and to the Pods in these namespaces, such as the
+                      namespace of Prometheus.
                     items:
                       maxLength: 63
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -752,8 +756,8 @@ spec:
                   - topology.kubernetes.io/zone
                   - kubernetes.io/hostname
                 description: |-
-                  Settings for the Pods of members, backups, restores and the archiver. Mutable; triggers a
-                  rolling restart.
+                  Settings for the Pods of members, backups, restores and the archiver (the process that
+                  `history` enables). Mutable; triggers a rolling restart.
                 properties:
                   affinity:
                     description: Affinity of the members, as in a PodSpec.
@@ -1618,9 +1622,9 @@ spec:
                   jobs:
                     default: {}
                     description: |-
-                      Where backup Pods and archiver Pods differ from members. The first member of a restored
-                      cluster also uses `resources` and `scratch` during the restore. A change restarts no
-                      member.
+                      Settings for backup Pods and archiver Pods that differ from those of the members. The first
+                      member of a restored cluster also uses `resources` and `scratch` during the restore.
+                      Changing these settings does not restart any member.
                     properties:
                       nodeSelector:
                         additionalProperties:
@@ -5274,8 +5278,9 @@ spec:
                   rebalanceAfter:
                     default: 10m
                     description: |-
-                      How long one node or zone may hold a quorum before the operator replaces a member there, if
-                      another node is available. The new member is added first. `0s` disables rebalancing.
+                      How long a quorum of the members may run on one node or in one zone. After this time, the
+                      operator replaces one of those members, if another node is available. The new member is
+                      added first. `0s` disables rebalancing.
                     maxLength: 32
                     minLength: 1
                     pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -5380,11 +5385,13 @@ spec:
                         type: string
                     type: object
                     x-kubernetes-validations:
-                    - message: "labels and annotations apply only to the ServiceAccount that the operator creates: remove them or name"
+                    - message: "labels and annotations apply only to the ServiceAccount that the operator creates: remove them, or remove the name field"
                       rule: self.name == '' || self.labels.size() + self.annotations.size() == 0
                   spread:
                     default: Preferred
-                    description: Whether to spread members across nodes and zones.
+                    description: |-
+                      Whether to spread members across nodes and zones.
+                      In YAML, write `"Off"` in quotes, or it is read as a boolean.
                     enum:
                     - "Off"
                     - Preferred
@@ -5436,8 +5443,8 @@ spec:
                     - topology.kubernetes.io/zone
                     - kubernetes.io/hostname
                     description: |-
-                      Node labels that define failure domains. With `Required`, nodes missing any of them are not
-                      used.
+                      Node labels that define failure domains. If `spread` is `Required`, nodes that lack any of
+                      these labels are not used.
                     items:
                       maxLength: 317
                       pattern: >-
@@ -5449,8 +5456,8 @@ spec:
               progressDeadline:
                 default: 10m
                 description: |-
-                  Time without progress before the Stalled condition becomes True. The operation is not
-                  aborted.
+                  How long an operation, such as adding or restarting one member, may take before the Stalled
+                  condition becomes True. The operation is not aborted.
                 maxLength: 32
                 minLength: 1
                 pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -5506,8 +5513,8 @@ spec:
                         default: 1h
                         description: |-
                           How long a learner may take to catch up, or a member to repair its storage, before it is
-                          replaced. Unless this is below the default, a running member gets at least 20 minutes for
-                          each GiB of the database.
+                          replaced. A running member gets at least 20 minutes for each GiB of the database, unless you
+                          set this field below its default.
                         maxLength: 32
                         minLength: 1
                         pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -5534,11 +5541,12 @@ spec:
                       unhealthyAfter:
                         default: 5m
                         description: |-
-                          How long a member may be down before it is replaced. The time restarts with a new Pod, with
-                          a new template, and after an outage of the cluster. A new member is replaced after this time
-                          if its node is lost. A value below 2 minutes also shortens the time until a bad template is
-                          rolled back. Unless this is below the default, a member that has just started gets at least
-                          5 minutes for each GiB of the database.
+                          How long a member may be down before it is replaced. The timer restarts when the member gets
+                          a new Pod, Pod template or configuration, and when the cluster recovers from an outage. A
+                          member that is still joining is replaced after this time if its node is lost. A member that
+                          has just started gets at least 5 minutes for each GiB of the database, unless you set this
+                          field below its default. A change that keeps a member from starting is normally rolled back
+                          after 2 minutes, and a lower value here also shortens that time.
                         maxLength: 32
                         minLength: 1
                         pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
@@ -5860,9 +5868,9 @@ spec:
                           rotation:
                             default: 0
                             description: |-
-                              Increment to rotate the CA. The operator also rotates it a year before it expires. Members
-                              first trust both CAs, then get certificates from the new one, and finally stop trusting
-                              the old one.
+                              Increment this number to rotate the CA. The operator also rotates it a year before it
+                              expires. Members first trust both CAs, then get certificates from the new one, and finally
+                              stop trusting the old one.
                             format: int64
                             minimum: 0.0
                             type: integer
@@ -5884,16 +5892,17 @@ spec:
                         properties:
                           client:
                             description: |-
-                              Secret with the client certificate for the operator and its Jobs. If it names neither a user
-                              nor a member, it is also copied, with its key, to the Secrets of users with a password.
+                              Secret with the client certificate for the operator and its Jobs. If the certificate has
+                              neither a common name nor a member's host name, the operator also copies it and its key into
+                              the Secret of each MetaStoreUser that uses a password.
                             maxLength: 253
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
                           peer:
                             description: |-
                               Secret with the peer certificate, valid for `*.<cluster>-peer.<namespace>.svc` as both
-                              server and client. Its CA must not issue this name to clients: such a certificate
-                              grants full access to the cluster.
+                              server and client. Its CA must not issue certificates with this name to clients, because
+                              such a certificate grants full access to the cluster.
                             maxLength: 253
                             pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
@@ -5969,9 +5978,9 @@ spec:
                 type: object
               version:
                 description: |-
-                  MetaStore version, used as the image tag. Defaults to the version of the operator that
-                  created the cluster, even after an operator upgrade. Mutable: it can change to another
-                  patch release or to the next minor version.
+                  MetaStore version, used as the image tag. If unset, the cluster gets the version of the
+                  operator that created it, and keeps that version when the operator is upgraded. Mutable: it
+                  can change to another patch release or to the next minor version.
                 maxLength: 64
                 nullable: true
                 pattern: ^v?[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.+-]+)?$
@@ -6025,11 +6034,11 @@ spec:
                     description: Name of the backup.
                     type: string
                   recoveryPoint:
-                    description: When it was taken.
+                    description: When the backup finished.
                     format: date-time
                     type: string
                   revision:
-                    description: Its revision.
+                    description: Revision of the backup.
                     format: int64
                     type: integer
                 required:
@@ -6164,8 +6173,8 @@ spec:
                     type: integer
                   unknownSince:
                     description: |-
-                      The time since which no archiver Pod has reported a restorable point in time. Unset while a
-                      Pod reports one.
+                      When the archiver Pods stopped reporting a restorable point in time. Unset while at least
+                      one Pod reports such a point.
                     format: date-time
                     nullable: true
                     type: string
@@ -6181,8 +6190,9 @@ spec:
                 type: object
               lastingOutages:
                 description: |-
-                  The types of the conditions that report an outage which has lasted too long to be routine.
-                  The operator emits a Warning Event when it adds one.
+                  The conditions, by type, that report an outage which has lasted longer than a normal
+                  election or restart. The operator emits a Warning Event when it adds a condition to this
+                  list.
                 items:
                   type: string
                 type: array
@@ -6311,7 +6321,9 @@ spec:
                     nullable: true
                     type: integer
                   message:
-                    description: Why the mirror is falling behind.
+                    description: |-
+                      Why the mirror is falling behind, and which members have a problem with the source's
+                      endpoints. Absent if there is no problem.
                     nullable: true
                     type: string
                   phase:
@@ -6354,7 +6366,12 @@ spec:
                 type: object
               phase:
                 default: Pending
-                description: One-word summary for humans. Automation should use the conditions.
+                description: |-
+                  One-word summary for humans. Automation should use the conditions. `Degraded` means that
+                  there is a quorum, but a voter is not serving or an alarm is active. `Unavailable` means
+                  that there is no quorum. `Frozen` means that the operator makes no changes, because members
+                  report an unexpected cluster ID, or because it cannot reach any of their ready Pods.
+                  `Rejected` means that the spec is invalid.
                 enum:
                 - Pending
                 - Bootstrapping

@@ -39,10 +39,12 @@ spec:
               authentication:
                 default: Password
                 description: |-
-                  How the user authenticates. Immutable. With `Password`, the Secret's certificate names no
-                  user, as the JSON gateway requires. With `Certificate`, it names this user, and there is no
-                  password. That needs `tls.client.clientAuth`, and the issuer `operatorCA` or `certManager`.
-                  Otherwise the user is `Ready=False CertificateUnavailable`.
+                  How the user authenticates. Immutable. With `Password`, the user's Secret has a password
+                  and, with TLS, a shared client certificate without a common name, which the JSON gateway
+                  requires. With `Certificate`, the Secret has no password, and a certificate whose common
+                  name is the user name. `Certificate` requires `tls.client.clientAuth` and the issuer
+                  `operatorCA` or `certManager` in the cluster's spec. Otherwise, Ready is false with the
+                  reason `CertificateUnavailable`.
                 enum:
                 - Password
                 - Certificate
@@ -61,9 +63,9 @@ spec:
               name:
                 default: ""
                 description: |-
-                  The user name for authentication. Defaults to the name of this object. Immutable. These
-                  names are reserved, and give `Ready=False NameConflict`: `root`, `metastore`,
-                  `metastore-operator`, `<cluster>-server-tls` and `<cluster>-client-tls`.
+                  The user name for authentication. Defaults to the name of this object. Immutable. The
+                  following names are reserved, and make Ready false with the reason `NameConflict`: `root`,
+                  `metastore`, `metastore-operator`, `<cluster>-server-tls` and `<cluster>-client-tls`.
                 maxLength: 253
                 type: string
               permissions:

@@ -84,7 +84,9 @@ spec:
                 type: object
               compression:
                 default: Zstd
-                description: How artifacts are compressed.
+                description: |-
+                  How artifacts (the snapshot files of backups) are compressed.
+                  In YAML, write `"Off"` in quotes, or it is read as a boolean.
                 enum:
                 - Zstd
                 - "Off"

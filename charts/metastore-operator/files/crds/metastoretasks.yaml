@@ -68,7 +68,9 @@ spec:
                 properties:
                   acceptDataLoss:
                     default: false
-                    description: "Use if etcd is lost: proceeds without the writes that were not mirrored."
+                    description: |-
+                      Proceeds without the writes that have not been mirrored yet, which are then lost. Use this
+                      only if the source etcd is lost.
                     type: boolean
                   acceptDirectWriters:
                     default: false
@@ -102,9 +104,10 @@ spec:
                 type: object
               recoverQuorum:
                 description: |-
-                  Recovers from permanent quorum loss using one surviving member. Writes it has not received
-                  are lost. The task waits until no member's state has changed for a minute. It is rejected if
-                  the cluster has a quorum or is hibernated, or if another member is a better survivor.
+                  Recovers from permanent quorum loss using one surviving member. Writes that this member has
+                  not received are lost. The task waits until no member's state has changed for a minute. It
+                  is rejected if the cluster has a quorum or is hibernated, or if another voter with intact
+                  storage is more up to date than the survivor.
                 nullable: true
                 properties:
                   acceptDataLoss:
@@ -181,9 +184,9 @@ spec:
                       has no quorum or is hibernated.
                     type: boolean
                   source:
-                    description: >-
-                      An artifact or a history archive in a backup store. No MetaStoreBackup is
-                      needed.
+                    description: |-
+                      An artifact (a backup's snapshot file) or a history archive in a backup store. No
+                      MetaStoreBackup is needed.
                     nullable: true
                     properties:
                       artifact:
@@ -282,8 +285,8 @@ spec:
                   exact:
                     default: false
                     description: |-
-                      Also changes and deletes keys to match the restore point exactly. By default, only missing
-                      keys are written, and those that the incident edited.
+                      Also changes and deletes keys to match the restore point exactly. By default, the undo
+                      writes only the keys that are missing and the keys that the incident edited.
                     type: boolean
                   expiresAt:
                     description: |-
@@ -309,8 +312,10 @@ spec:
                     type: integer
                   target:
                     description: |-
-                      What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS` of an
-                      earlier undo. The undo refuses Kubernetes objects.
+                      What to undo: `incident/ID`, `key=KEY`, `prefix=PREFIX`, or `revert=REVISIONS`. An incident
+                      is a group of related deletions or bulk edits, as `kubectl metastore incidents` lists it.
+                      `revert` takes the revisions that an earlier undo wrote, and reverts that undo. Keys that
+                      hold Kubernetes objects cannot be undone.
                     maxLength: 4096
                     pattern: ^(incident/.|key=.|prefix=|revert=[0-9])
                     type: string

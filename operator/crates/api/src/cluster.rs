@@ -1153,7 +1153,7 @@ impl Default for NetworkPolicySpec {
 #[serde(default, rename_all = "camelCase")]
 pub struct MonitoringSpec {
     /// Whether to create Prometheus Operator PodMonitors for the members and, with `spec.history`,
-    /// for the archiver.
+    /// for the archiver. In YAML, write `"Off"` in quotes, or it is read as a boolean.
     pub pod_monitor: MonitorMode,
     /// Additional PodMonitor labels for Prometheus to select on. They override the operator's
     /// `monitoring.labels`.

@@ -15,7 +15,11 @@ pub struct ClusterStatus {
     /// The generation of the spec that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// One-word summary for humans. Automation should use the conditions.
+    /// One-word summary for humans. Automation should use the conditions. `Degraded` means that
+    /// there is a quorum, but a voter is not serving or an alarm is active. `Unavailable` means
+    /// that there is no quorum. `Frozen` means that the operator makes no changes, because members
+    /// report an unexpected cluster ID, or because it cannot reach any of their ready Pods.
+    /// `Rejected` means that the spec is invalid.
     #[serde(default)]
     pub phase: Phase,
     /// Ready members out of desired members, such as `2/3`.

@@ -38,6 +38,7 @@ pub struct PodsSpec {
     #[schemars(regex(pattern = formats::OPTIONAL_NAME), length(max = 253))]
     pub priority_class_name: String,
     /// Whether to spread members across nodes and zones.
+    /// In YAML, write `"Off"` in quotes, or it is read as a boolean.
     pub spread: Spread,
     /// Node labels that define failure domains. If `spread` is `Required`, nodes that lack any of
     /// these labels are not used.

@@ -53,6 +53,7 @@ pub struct BackupStore {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pvc: Option<PvcStore>,
     /// How artifacts (the snapshot files of backups) are compressed.
+    /// In YAML, write `"Off"` in quotes, or it is read as a boolean.
     pub compression: Compression,
     /// Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted
     /// with it and cannot be restored without it, so keep a copy elsewhere. If unset,
