@@ -49,7 +49,7 @@ fn stall(mut simulation: Simulation, is_leader: bool) -> Result<String, String> 
 
     simulation.step_for(end.saturating_sub(simulation.tick))?;
     if simulation.wait_for_leader()? == stalled {
-        return Err(format!("{stalled} has not handed over"));
+        return Err(format!("{stalled} has not transferred leadership"));
     }
 
     simulation.step_for(SETTLING_TICKS)?;

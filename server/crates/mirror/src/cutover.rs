@@ -160,7 +160,7 @@ impl Mirror {
 
         match self.resync_auth().await {
             Ok(true) => {}
-            Ok(false) => blockers.push("users or roles have just changed; try again".to_owned()),
+            Ok(false) => blockers.push("users or roles have just changed, so try again".to_owned()),
             Err(error) => blockers.push(format!("cannot read users and roles: {error}")),
         }
 
@@ -428,7 +428,7 @@ impl Mirror {
 
         // Checked last, because the alarm does not block auth changes.
         if self.has_replayed_auth_changes() || !self.is_auth_in_sync().await? {
-            let reason = "users or roles have just changed; try again".to_owned();
+            let reason = "users or roles have just changed, so try again".to_owned();
             return Err(IngestError::Rejected(reason));
         }
 
