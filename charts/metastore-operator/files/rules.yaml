@@ -255,7 +255,8 @@ groups:
           runbook: docs/operations/runbooks.md#file-descriptors
       # Fires in the last 10% of a certificate's lifetime, but at most four weeks before it expires. A trusted CA that has signed none
       # of the member's certificates is ignored if the same file has a CA that expires later. While the operator is running, its own
-      # alert covers the members' own certificates instead, because the operator knows when they are due for renewal.
+      # alert covers the members' own certificates instead, because the operator knows when they are due for renewal. The
+      # operator does not watch the mirror's certificate, and cannot see that a member has kept an expired one.
       - alert: MetaStoreCertificateExpiring
         expr: |
           metastore_certificate_expiration_timestamp_seconds{job=~".*(etcd|metastore).*"} - time()
@@ -263,7 +264,7 @@ groups:
           unless metastore_certificate_expiration_timestamp_seconds{role="trusted"}
             < ignoring (index, role, subject) group_left max without (index, role, subject) (metastore_certificate_expiration_timestamp_seconds)
           unless (
-            metastore_certificate_expiration_timestamp_seconds{role="own"}
+            metastore_certificate_expiration_timestamp_seconds{role="own", file!~".*/tls/mirror/.*"} > time()
             and on (namespace, metastore_cluster) last_over_time(metastore_operator_cluster_condition{condition="CertificatesReady"}[15m])
           )
         for: 1m

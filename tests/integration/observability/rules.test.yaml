@@ -758,6 +758,25 @@ tests:
               summary: The certificate CN=x in tls.crt on b expires in 30m 0s.
               description: Once the certificate has expired, new connections that depend on it fail. The member loads a renewed file without a restart.
               runbook: docs/operations/runbooks.md#a-certificate-is-expiring
+  - name: the operator watches neither the mirror's certificate, nor one that has expired in a member's memory
+    interval: 1m
+    input_series:
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="/etc/metastore/tls/mirror/tls.crt",index="0",role="own",subject="CN=x",namespace="shop",metastore_cluster="c"}
+        values: "-86400x10"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="/etc/metastore/tls/mirror/tls.crt",index="0",role="own",subject="CN=x",namespace="shop",metastore_cluster="c"}
+        values: "3600x10"
+      - series: metastore_certificate_not_before_timestamp_seconds{job="metastore",instance="a",file="/etc/metastore/tls/server/tls.crt",index="0",role="own",subject="CN=x",namespace="shop",metastore_cluster="c"}
+        values: "-86400x10"
+      - series: metastore_certificate_expiration_timestamp_seconds{job="metastore",instance="a",file="/etc/metastore/tls/server/tls.crt",index="0",role="own",subject="CN=x",namespace="shop",metastore_cluster="c"}
+        values: "60x10"
+      - series: metastore_operator_cluster_condition{namespace="shop",metastore_cluster="c",condition="CertificatesReady"}
+        values: "1x10"
+    promql_expr_test:
+      - eval_time: 10m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - labels: '{alertname="MetaStoreCertificateExpiring"}'
+            value: 2
   - name: the operator does not watch the CA that a user has provided
     interval: 1m
     input_series:
