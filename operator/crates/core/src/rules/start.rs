@@ -115,9 +115,10 @@ fn create_state(observed: &Observation) -> Step {
 fn unlabelled_claims_hint(observed: &Observation) -> Option<String> {
     let commands = observed.unlabelled_members.iter().map(|name| {
         format!(
-            "kubectl label pvc {claim} {managed_by}={manager} {cluster_label}={cluster} \
-             {member_label}={name}",
+            "kubectl label pvc {claim} --namespace {namespace} {managed_by}={manager} \
+             {cluster_label}={cluster} {member_label}={name}",
             claim = names::claim(name),
+            namespace = observed.namespace,
             managed_by = names::MANAGED_BY_LABEL,
             manager = names::MANAGED_BY,
             cluster_label = names::CLUSTER_LABEL,

@@ -6,6 +6,7 @@ use super::*;
 fn cluster_does_not_bootstrap_over_existing_volumes() {
     let spec = ClusterSpec::default();
     let mut observed = Observation {
+        namespace: "shop".into(),
         next_member_name: "c-fresh".into(),
         desired_template_hash: TEMPLATE_HASH.into(),
         ..Observation::default()
@@ -20,7 +21,7 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
     let assert_hint = |observed: &Observation| {
         let decision = assert_waits(&spec, observed);
         for claim in ["c-x7k2m-data", "c-z4d9w-data"] {
-            let hint = format!("kubectl label pvc {claim} ");
+            let hint = format!("kubectl label pvc {claim} --namespace shop ");
             assert!(decision.why.contains(&hint), "{}", decision.why);
         }
     };
