@@ -263,6 +263,7 @@ impl MemberClient {
                 member: 0,
                 with_quota_usage: true,
                 with_slowness: true,
+                with_disconnected_peers: true,
             },
             PROBE_TIMEOUT,
         );
@@ -276,6 +277,7 @@ impl MemberClient {
             leader_id: response.leader,
             is_learner: response.is_learner,
             is_slow: response.is_slow,
+            disconnected_peers: response.disconnected_peers,
 
             storage_version: response.storage_version,
             revision: header.revision,

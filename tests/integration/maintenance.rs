@@ -72,6 +72,41 @@ fn subdirectory_bytes(dir: &Path) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_reports_disconnected_peers_only_on_request() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
+        let clients = cluster.clients();
+        let stopped = member_id(&cluster.members[2]).await;
+        let disconnected_peers = async |with_disconnected_peers| {
+            let request = pb::StatusRequest {
+                with_disconnected_peers,
+                ..Default::default()
+            };
+            let response = clients[0].maintenance.clone().status(request).await;
+            response.unwrap().into_inner().disconnected_peers
+        };
+        let wait_for = async |expected: &[u64]| {
+            eventually("the status lists these peers", TIMEOUT, || async {
+                let peers = disconnected_peers(true).await;
+                if peers == expected {
+                    Ok(())
+                } else {
+                    Err(format!("{peers:x?}"))
+                }
+            })
+            .await;
+        };
+
+        wait_for(&[]).await;
+
+        cluster.members[2].kill();
+        wait_for(&[stopped]).await;
+        assert!(disconnected_peers(false).await.is_empty());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn status_reports_the_quota_usage_only_on_request() {
     with_test_timeout(async {
         let cluster = Cluster::start(Binary::MetaStore, 1).await;

@@ -941,6 +941,9 @@ pub struct StatusRequest {
     /// MetaStore only: also return `is_slow`.
     #[prost(bool, tag = "1003")]
     pub with_slowness: bool,
+    /// MetaStore only: also return `disconnected_peers`.
+    #[prost(bool, tag = "1004")]
+    pub with_disconnected_peers: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusResponse {
@@ -988,6 +991,10 @@ pub struct StatusResponse {
     /// MetaStore only, with `with_slowness`: the member is much slower than its peers.
     #[prost(bool, tag = "1003")]
     pub is_slow: bool,
+    /// MetaStore only, with `with_disconnected_peers`: the IDs of the members that do not respond to
+    /// this member's pings.
+    #[prost(uint64, repeated, tag = "1004")]
+    pub disconnected_peers: ::prost::alloc::vec::Vec<u64>,
 }
 /// State of a downgrade.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

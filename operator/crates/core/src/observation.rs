@@ -503,6 +503,8 @@ pub struct ProbeResponse {
     pub is_learner: bool,
     /// Whether the member reports that it is much slower than its peers.
     pub is_slow: bool,
+    /// The IDs of the members that do not respond to this member's pings.
+    pub disconnected_peers: Vec<u64>,
 
     /// Storage version.
     pub storage_version: String,

@@ -162,6 +162,29 @@ pub(crate) fn transfer_leadership(context: &Context<'_>, from: u64) -> Option<Ac
     Some(Action::MoveLeader { from, to })
 }
 
+/// Describes two serving voters that cannot reach each other, if there are any.
+///
+/// Both can be healthy, because a follower needs only the leader. But if the leader then stops, they
+/// cannot elect a new one. This is common just after both have got new Pods: where DNS responses
+/// are cached, each dials the other's previous address for another 30 s or so.
+pub(crate) fn describe_disconnected_voters(context: &Context<'_>) -> Option<String> {
+    let observed = context.observed;
+    let mut serving = voters(observed);
+    serving.retain(|listed| context.is_serving(listed));
+
+    serving.iter().find_map(|voter| {
+        let response = observed_member(observed, voter)?.probe.response()?;
+        let peer = serving
+            .iter()
+            .find(|peer| response.disconnected_peers.contains(&peer.id))?;
+        Some(format!(
+            "{} cannot reach {}",
+            listed_name(observed, voter).unwrap_or("unknown"),
+            listed_name(observed, peer).unwrap_or("unknown")
+        ))
+    })
+}
+
 /// Returns why a member is not serving, as reported by Kubernetes or by the member, if known.
 pub(crate) fn down_reason(context: &Context<'_>, member: &MemberObservation) -> Option<String> {
     if let Some(damage) = context.health_of(member).damage {

@@ -20,7 +20,8 @@ use crate::history;
 use crate::member_facts::is_claim_terminating;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
-    down_reason, has_lost_volume, has_other_storage_class, slow_reason, voting_members,
+    describe_disconnected_voters, down_reason, has_lost_volume, has_other_storage_class,
+    slow_reason, voting_members,
 };
 use crate::readiness::{Readiness, condition, truncate_to_seconds};
 use crate::rules::rollout::{
@@ -427,6 +428,18 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
             || Readiness::reconciling(reasons::UPDATING, "enabling TLS between members");
         return outdated.map_or_else(enabling_tls, reconciling);
     }
+
+    // Whoever waits for `Ready` may stop the leader next. A cluster that is already ready stays so,
+    // because one late ping is no reason to report a change.
+    let previous = &observed.previous_status.conditions;
+    let was_ready = previous
+        .iter()
+        .any(|it| it.type_ == conditions::READY && it.status == "True");
+    if !was_ready && let Some(problem) = describe_disconnected_voters(context) {
+        let message = format!("waiting for the members to connect to each other: {problem}");
+        return Readiness::reconciling(reasons::UPDATING, message);
+    }
+
     Readiness::ready(
         reasons::AS_EXPECTED,
         "the cluster is serving and matches its spec",

@@ -59,6 +59,9 @@ pub async fn status(call: &Call, request: StatusRequest) -> Result<StatusRespons
         response.quota_used_bytes = 0;
     }
     response.is_slow &= request.with_slowness;
+    if !request.with_disconnected_peers {
+        response.disconnected_peers.clear();
+    }
     Ok(response)
 }
 

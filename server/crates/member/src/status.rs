@@ -44,6 +44,14 @@ impl Member {
             errors.push(DISK_IS_LOW.to_owned());
         }
 
+        let disconnected_peers = member_list
+            .members
+            .keys()
+            .filter(|id| **id != self.replication.member_id)
+            .filter(|id| self.replication.peer_health.active_for(**id).is_none())
+            .map(|id| id.0)
+            .collect();
+
         Ok(StatusResponse {
             header: Some(keyspace.header()),
             version: version::ETCD_VERSION.to_owned(),
@@ -66,6 +74,7 @@ impl Member {
             db_size_quota: keyspace.space().quota_bytes().map_or(-1, u64::cast_signed),
             quota_used_bytes: size.logical_bytes.cast_signed(),
             is_slow: self.peer_delay.lock().is_some() || self.storage_stall.borrow().is_some(),
+            disconnected_peers,
             is_mirroring: keyspace.is_mirroring(),
             downgrade_info: Some(DowngradeInfo {
                 enabled: member_list.downgrade_target.is_some(),

@@ -11,11 +11,11 @@ use crate::classify::{ClusterHealth, list_entry_of, listed_name, observed_member
 use crate::member_facts::{entered_state_at, is_claim_terminating};
 use crate::observation::{ListedMember, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
-    corruption_blocks_removal, desired_voters, failure_reason, has_lost_volume,
-    has_other_storage_class, initial_cluster_for_new_member, is_catching_up, is_on_lost_node,
-    is_pending_on_old_storage_class, is_replacement_counted, is_under_replacement_limit,
-    list_entry_by_name, may_remove, member_add_reason, peer_url, prefer_follower,
-    should_delete_claims, slow_reason, transfer_leadership, with_down_reason,
+    corruption_blocks_removal, describe_disconnected_voters, desired_voters, failure_reason,
+    has_lost_volume, has_other_storage_class, initial_cluster_for_new_member, is_catching_up,
+    is_on_lost_node, is_pending_on_old_storage_class, is_replacement_counted,
+    is_under_replacement_limit, list_entry_by_name, may_remove, member_add_reason, peer_url,
+    prefer_follower, should_delete_claims, slow_reason, transfer_leadership, with_down_reason,
 };
 use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
@@ -543,7 +543,13 @@ pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
             them has corrupt storage";
         Step::hold(Scope::Members, why)
     } else if let Some(action) = transfer_leadership(context, voter.id) {
-        Step::act(action, "transferring leadership before removing the leader")
+        match describe_disconnected_voters(context) {
+            Some(problem) => Step::hold(
+                Scope::Members,
+                format!("waiting to remove the leader, because {problem}"),
+            ),
+            None => Step::act(action, "transferring leadership before removing the leader"),
+        }
     } else {
         let why = format!("there are {voters} voters, and the spec requires {desired}");
         Step::act(Action::remove_member(voter.id, name), why)

@@ -11,7 +11,8 @@ use crate::health::HealthState;
 use crate::member_facts::{is_outdated, is_pod_current};
 use crate::observation::{AlarmKind, BadTemplate, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
-    desired_voters, is_lagging, prefer_follower, transfer_leadership, with_down_reason,
+    describe_disconnected_voters, desired_voters, is_lagging, prefer_follower, transfer_leadership,
+    with_down_reason,
 };
 use crate::quorum::stop_keeps_quorum;
 use crate::rules::storage::needs_higher_quota;
@@ -74,10 +75,17 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
         .recorded_id
         .and_then(|id| transfer_leadership(context, id))
     {
-        Some(action) => Step::act(
-            action,
-            "transferring leadership before restarting the leader",
-        ),
+        Some(action) => match describe_disconnected_voters(context) {
+            // Other rules may go on, because one of them may be what reconnects the voters.
+            Some(problem) => Step::hold(
+                Scope::NonBlocking,
+                format!("waiting to restart the leader, because {problem}"),
+            ),
+            None => Step::act(
+                action,
+                "transferring leadership before restarting the leader",
+            ),
+        },
         None => Step::act(
             Action::roll(name),
             format!("{name} has an outdated Pod template or configuration"),

@@ -232,3 +232,51 @@ fn corrected_template_reaches_a_failed_member_during_any_wait() {
         assert_eq!(next_action(&spec, &observed), roll);
     }
 }
+
+/// The followers could not elect a new leader.
+#[test]
+fn the_leader_is_not_restarted_while_its_followers_cannot_reach_each_other() {
+    let (spec, mut observed) = healthy_cluster(3);
+    response_mut(&mut observed.members[1]).disconnected_peers = vec![3];
+
+    // A follower can restart, because the other one still has the leader.
+    set_template_hash(&mut observed.members[0], "old");
+    set_template_hash(&mut observed.members[2], "old");
+    assert_eq!(
+        next_action(&spec, &observed),
+        Action::Roll { name: "m3".into() }
+    );
+
+    let desired = observed.desired_template_hash.clone();
+    set_template_hash(&mut observed.members[2], &desired);
+    let decision = assert_waits(&spec, &observed);
+    assert_eq!(
+        condition(&decision.status, conditions::READY).message,
+        "waiting to restart the leader, because m2 cannot reach m3"
+    );
+
+    // A member that is not a voter, such as one that has just been removed, does not count.
+    response_mut(&mut observed.members[1]).disconnected_peers = vec![9];
+    assert!(matches!(
+        next_action(&spec, &observed),
+        Action::MoveLeader { from: 1, .. }
+    ));
+}
+
+#[test]
+fn a_cluster_becomes_ready_only_when_its_voters_can_reach_each_other() {
+    let (spec, mut observed) = healthy_cluster(3);
+    response_mut(&mut observed.members[2]).disconnected_peers = vec![2];
+    let decision = decide(&spec, &observed, now());
+    assert_condition(&decision, conditions::READY, "False", "Updating");
+
+    response_mut(&mut observed.members[2]).disconnected_peers = vec![];
+    let decision = decide(&spec, &observed, now());
+    assert_condition(&decision, conditions::READY, "True", "AsExpected");
+
+    // One late ping does not change the status of a cluster that is ready.
+    observed.previous_status = decision.status;
+    response_mut(&mut observed.members[2]).disconnected_peers = vec![2];
+    let decision = decide(&spec, &observed, now());
+    assert_condition(&decision, conditions::READY, "True", "AsExpected");
+}
