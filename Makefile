@@ -72,8 +72,8 @@ format-fixtures: ## regenerate the on-disk compatibility fixtures; only after a 
 ##@ Test (see tests/README.md)
 
 .PHONY: test
-test: ## run the quick tests that need no external tools; SEED=N overrides the random seeds
-	@$(ENVIRONMENT); $(TEST) --tests
+test: ## run the quick tests that need no other servers or languages; SEED=N overrides the random seeds
+	@$(ENVIRONMENT); (source tests/tools/common.sh; ensure_packages curl=curl mount=mount); $(TEST) --tests
 
 # The object store and upgrade tests, and that of all dial graphs, are only compiled. `make e2e`
 # runs them, as the suites `object-stores`, `upgrade` and `dial-graphs`.
