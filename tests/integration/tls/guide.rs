@@ -30,7 +30,9 @@ impl Drop for Shell {
 #[test]
 #[ignore = "needs external tools"]
 fn the_mutual_tls_guide_works_as_written() {
-    let blocks = GUIDE
+    // The last section installs a service on other machines.
+    let (on_one_machine, _) = GUIDE.split_once("\n## On three machines\n").unwrap();
+    let blocks = on_one_machine
         .split("```sh\n")
         .skip(1)
         .map(|rest| rest.split_once("```").unwrap().0);
