@@ -592,6 +592,46 @@ async fn a_warm_standby_cuts_over_after_the_source_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn root_can_log_in_to_cut_over_after_the_source_is_lost() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let root = "--user=root:secret";
+        let mut source = Member::start(Binary::MetaStore).await;
+        for arguments in [
+            &["put", "key", "value"][..],
+            &["user", "add", "root:secret"],
+            &["user", "grant-role", "root", "root"],
+            &["auth", "enable"],
+        ] {
+            let output = ctl_at(&source.endpoint(), arguments);
+            assert!(output.status.success(), "{output:?}");
+        }
+
+        let dir = tempfile::tempdir().unwrap();
+        let password_file = dir.path().join("password");
+        std::fs::write(&password_file, "secret\n").unwrap();
+        let flags = [
+            &format!("--mirror-endpoints={}", source.endpoint()),
+            &format!("--mirror-password-file={}", password_file.display()),
+            "--mirror-user=root",
+            "--mirror-allow-anonymous-clients",
+        ];
+        let standby = Cluster::start_with(Binary::MetaStore, 1, &flags).await;
+        retry_ctl(&standby, &[root, "get", "key"]).await;
+
+        source.kill();
+
+        let wrong_password = ["--user=root:wrong", "cutover", "--accept-data-loss"];
+        let output = metastorectl(&standby, &wrong_password);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("authentication failed"), "{error}");
+
+        assert_ctl_succeeds(&standby, &[root, "cutover", "--accept-data-loss"]);
+        assert_ctl_succeeds(&standby, &[root, "put", "next", "value"]);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn users_and_permissions_are_mirrored() {
     with_test_timeout(TEST_TIMEOUT, async {

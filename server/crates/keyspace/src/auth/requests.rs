@@ -242,7 +242,10 @@ impl Keyspace {
     ) -> Result<(String, i64), RequestError> {
         // clientv3 cancels its watches permanently if a login fails. It logs in again when its
         // member shuts down, which is exactly when the leader is likely to change.
-        while let Err(error) = self.linearize().await {
+        //
+        // A mirror checks passwords against its own copy of the users, and does not wait for the
+        // source cluster here. Otherwise nobody could log in to cut over after the source is lost.
+        while let Err(error) = self.replication.linearize().await {
             if !matches!(error, RequestError::Etcd(EtcdError::LeaderChanged)) {
                 return Err(error);
             }
