@@ -54,6 +54,8 @@ const RULES: &[(Scope, Rule)] = &[
     // Must run before any work on members, because the next compaction may remove the values that
     // the undo needs.
     (Scope::Jobs, history::run_undo),
+    // Must not wait for the members, which stay unready until this task has run.
+    (Scope::Jobs, tasks::run_urgent_migration_task),
     (Scope::Members, start::prevent_rejoin),
     (Scope::Members, start::fix_config_drift),
     (Scope::Members, lifecycle::scale_members),

@@ -151,6 +151,29 @@ pub(crate) fn run_task(context: &Context<'_>) -> Option<Step> {
     run_migration_task(context, task)
 }
 
+/// Runs the two tasks that lead out of a broken live migration, although the members are not ready.
+///
+/// A mirror's members are not ready while their source is unreachable or the mirror is stalled.
+/// That is exactly when a user cuts over without the source, or sends the clients back to it. These
+/// tasks also overtake older ones, which would wait for a healthy cluster forever.
+pub(crate) fn run_urgent_migration_task(context: &Context<'_>) -> Option<Step> {
+    if context.health != ClusterHealth::Degraded {
+        return None;
+    }
+
+    let is_urgent = |task: &&TaskObservation| {
+        let cutover = task.spec.cutover.as_ref();
+        cutover.is_some_and(|cutover| cutover.accept_data_loss)
+            || task.spec.revert_service.is_some()
+    };
+    let task = context.observed.tasks.iter().find(is_urgent)?;
+
+    if task.status.phase == JobPhase::Pending {
+        return Some(step(task, TaskStep::Begin, "starting"));
+    }
+    run_migration_task(context, task)
+}
+
 /// Runs a live migration task: redirects or reverts a Service, or cuts over.
 fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<Step> {
     let observed = context.observed;

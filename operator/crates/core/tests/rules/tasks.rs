@@ -198,3 +198,47 @@ fn task_reports_why_it_is_waiting() {
     let why = why(&observed).unwrap();
     assert!(why.contains("m3: no response"), "{why}");
 }
+
+/// A mirror's members fail their readiness probes once the source is lost.
+#[test]
+fn a_standby_without_its_source_runs_only_the_tasks_that_end_the_outage() {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    spec.bootstrap = BootstrapSpec {
+        empty: None,
+        restore: None,
+        mirror: Some(MirrorBootstrap::default()),
+    };
+    observed.mirror = Some(MirrorStatus::default());
+    for member in &mut observed.members {
+        member.pod.as_mut().unwrap().is_ready = false;
+    }
+    let cutover = |accept_data_loss| {
+        task(TaskSpec {
+            cutover: Some(CutoverTask {
+                accept_data_loss,
+                ..CutoverTask::default()
+            }),
+            ..TaskSpec::default()
+        })
+    };
+    let revert = task(TaskSpec {
+        revert_service: Some(ServiceTask {
+            service: "etcd".into(),
+        }),
+        ..TaskSpec::default()
+    });
+
+    observed.tasks = vec![cutover(false)];
+    assert_waits(&spec, &observed);
+
+    for (urgent, expected) in [
+        (cutover(true), TaskStep::CutOver),
+        (revert, TaskStep::RevertService("etcd".into())),
+    ] {
+        observed.tasks = vec![cutover(false), urgent.clone()];
+        assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
+
+        observed.tasks[1] = mark_running(urgent);
+        assert_eq!(next_task_step(&spec, &observed), expected);
+    }
+}
