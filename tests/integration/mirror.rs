@@ -612,13 +612,18 @@ async fn root_can_log_in_to_cut_over_after_the_source_is_lost() {
         let flags = [
             &format!("--mirror-endpoints={}", source.endpoint()),
             &format!("--mirror-password-file={}", password_file.display()),
+            &format!("--root-password-file={}", password_file.display()),
             "--mirror-user=root",
             "--mirror-allow-anonymous-clients",
         ];
-        let standby = Cluster::start_with(Binary::MetaStore, 1, &flags).await;
+        let mut standby = Cluster::start_with(Binary::MetaStore, 1, &flags).await;
         retry_ctl(&standby, &[root, "get", "key"]).await;
 
+        // The member must also be able to start without its source.
         source.kill();
+        standby.members[0].kill();
+        standby.members[0].respawn();
+        retry_ctl(&standby, &[root, "get", "--consistency=s", "key"]).await;
 
         let wrong_password = ["--user=root:wrong", "cutover", "--accept-data-loss"];
         let output = metastorectl(&standby, &wrong_password);

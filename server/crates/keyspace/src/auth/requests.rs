@@ -349,7 +349,11 @@ impl Keyspace {
     /// # Errors
     /// A proposal error, such as `request timed out`. Retrying is safe.
     pub async fn set_root_password(&self, new_password: &str) -> Result<bool, RequestError> {
-        self.linearize().await?;
+        // A member serves no clients until this returns, so it must not wait for a lost source.
+        if !self.linearize_unless_mirroring().await? {
+            return Ok(false);
+        }
+
         let state = self.auth().state();
         let Some(root) = state.user(ROOT) else {
             return Ok(false);
