@@ -154,19 +154,25 @@ pub(crate) fn run_task(context: &Context<'_>) -> Option<Step> {
 /// Runs the two tasks that lead out of a broken live migration, although the members are not ready.
 ///
 /// A mirror's members are not ready while their source is unreachable or the mirror is stalled.
-/// That is exactly when a user cuts over without the source, or sends the clients back to it. These
-/// tasks also overtake older ones, which would wait for a healthy cluster forever.
+/// That is exactly when a user cuts over without the source, or sends the clients back to it.
+///
+/// The cutover also overtakes older tasks, which would wait for a healthy cluster forever. The
+/// revert does not: an older cutover would run afterwards, and fence the etcd that the clients have
+/// just returned to.
 pub(crate) fn run_urgent_migration_task(context: &Context<'_>) -> Option<Step> {
     if context.health != ClusterHealth::Degraded {
         return None;
     }
 
-    let is_urgent = |task: &&TaskObservation| {
+    let tasks = &context.observed.tasks;
+    let forced_cutover = tasks.iter().find(|task| {
         let cutover = task.spec.cutover.as_ref();
         cutover.is_some_and(|cutover| cutover.accept_data_loss)
-            || task.spec.revert_service.is_some()
-    };
-    let task = context.observed.tasks.iter().find(is_urgent)?;
+    });
+    let revert = tasks
+        .first()
+        .filter(|task| task.spec.revert_service.is_some());
+    let task = revert.or(forced_cutover)?;
 
     if task.status.phase == JobPhase::Pending {
         return Some(step(task, TaskStep::Begin, "starting"));
@@ -208,6 +214,10 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
     }
 
     if let Some(request) = &spec.revert_service {
+        // Whether etcd is still usable depends on how the cutover ends.
+        if mirror.phase == MirrorPhase::CuttingOver {
+            return None;
+        }
         if is_authoritative {
             let why =
                 "cannot revert the Service: the cutover is complete, and etcd's data is stale";

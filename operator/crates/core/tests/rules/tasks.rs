@@ -231,14 +231,19 @@ fn a_standby_without_its_source_runs_only_the_tasks_that_end_the_outage() {
     observed.tasks = vec![cutover(false)];
     assert_waits(&spec, &observed);
 
-    for (urgent, expected) in [
-        (cutover(true), TaskStep::CutOver),
-        (revert, TaskStep::RevertService("etcd".into())),
-    ] {
-        observed.tasks = vec![cutover(false), urgent.clone()];
-        assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
+    observed.tasks = vec![cutover(false), cutover(true)];
+    assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
+    observed.tasks[1] = mark_running(cutover(true));
+    assert_eq!(next_task_step(&spec, &observed), TaskStep::CutOver);
 
-        observed.tasks[1] = mark_running(urgent);
-        assert_eq!(next_task_step(&spec, &observed), expected);
-    }
+    observed.tasks = vec![mark_running(revert)];
+    let expected = TaskStep::RevertService("etcd".into());
+    assert_eq!(next_task_step(&spec, &observed), expected);
+
+    // Clients must not return to an etcd that is about to be fenced.
+    observed.mirror.as_mut().unwrap().phase = MirrorPhase::CuttingOver;
+    assert_waits(&spec, &observed);
+    observed.mirror = Some(MirrorStatus::default());
+    observed.tasks.insert(0, cutover(false));
+    assert_waits(&spec, &observed);
 }
