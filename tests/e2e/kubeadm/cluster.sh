@@ -6,8 +6,8 @@ guide_file=$root/docs/guides/kubeadm.md
 command_timeout=$((600 * ${TIMEOUT_FACTOR:-1}))
 # shellcheck disable=SC2034 # For `eventually`.
 poll_seconds=2
-# These checks are about the machine that runs Docker.
-ignored_checks=--ignore-preflight-errors=SystemVerification,Swap,NumCPU,Mem
+# These checks are about the machine that runs Docker, or about CoreDNS, which is not installed.
+ignored_checks=--ignore-preflight-errors=SystemVerification,Swap,NumCPU,Mem,CoreDNSUnsupportedPlugins,CoreDNSMigration
 addresses=()
 
 # --- the guide
@@ -30,6 +30,7 @@ guide_block() {
 }
 
 image_settings=$(guide_block yaml "Name the image")
+metrics_settings=$(guide_block yaml "Monitor the members" | grep '^    ')
 image=$(guide_block sh "Prepare the nodes" | sed -n 's/^image=//p')
 
 # shell NODE COMMANDS: runs COMMANDS in a shell that is prepared as the guide says.
@@ -127,7 +128,7 @@ apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 kubernetesVersion: $version
 controlPlaneEndpoint: api:6443
-$([ "$1" = etcd ] || echo "$image_settings")
+$([ "$1" = etcd ] || printf '%s\n' "$image_settings" "$metrics_settings")
 ---
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
@@ -184,6 +185,7 @@ remove_cluster() {
 
 start_client() {
     checked_writes=1
+    allow_downtime
     on 1 sed -n 's/.*client-\(certificate\|key\)-data: //p' /etc/kubernetes/super-admin.conf |
         base64 --decode >"$work/admin.pem"
     docker create --name "$cluster-client" --network "$cluster" --entrypoint /client.sh \
@@ -195,10 +197,15 @@ start_client() {
 client_log() { docker logs "$cluster-client"; }
 write_count() { client_log | awk -v address="${addresses[$1]}" '$2 == "acknowledged" && $4 == address' | wc -l; }
 
+# After forbid_downtime, check_writes fails if all API servers were unavailable for too long. The
+# limit allows for a leader election, and for the ten seconds after which the client gives up.
+forbid_downtime() { max_pause=$((20 * ${TIMEOUT_FACTOR:-1})); }
+allow_downtime() { max_pause=; }
+
 # check_writes NODE…: these API servers accept writes, and have every acknowledged one. No API
 # server has ever missed one.
 check_writes() {
-    local node count lost
+    local node count lost pause
     for node in "$@"; do
         count=$(write_count "$node")
         eventually "the API server on cp$node acknowledges a write" output_is_not "$count" write_count "$node"
@@ -214,7 +221,9 @@ check_writes() {
         [ -z "$lost" ] || die "the API server on cp$node lacks acknowledged writes: $lost"
     done
 
-    step "none of $(wc -l <"$work/acknowledged") writes is lost; longest pause since the last check: $(longest_pause) s"
+    pause=$(longest_pause)
+    step "none of $(wc -l <"$work/acknowledged") writes is lost; longest pause since the last check: $pause s"
+    ((pause <= ${max_pause:-pause})) || die "no API server accepted a write for $pause s"
     checked_writes=$(wc -l <"$work/acknowledged")
 }
 list_writes() { kubectl_on "$1" get configmaps -o name | sort >"$work/present"; }

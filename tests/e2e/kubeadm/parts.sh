@@ -4,8 +4,15 @@
 
 # --- the parts
 
-# `kubeadm init` on MetaStore, and `kubeadm join` twice.
-part_new() { create_cluster metastore; }
+# `kubeadm init` on MetaStore, `kubeadm join` twice, and a renewal of the certificates by hand.
+part_new() {
+    create_cluster metastore
+    renew_certificates 1
+
+    # What Prometheus would scrape from another machine.
+    on 2 curl --silent --show-error --fail "http://${addresses[1]}:2381/metrics" |
+        grep '^metastore_certificate_expiration_timestamp_seconds.*/server.crt'
+}
 
 # A compaction aborts an upgrade, which is then repeated. That upgrade also changes MetaStore's tag.
 part_compaction() {
@@ -40,13 +47,20 @@ part_compaction() {
     remove_cluster
 }
 
-# From etcd by changing the image, and back.
+# From etcd by changing the image, and back. The first attempt is abandoned after the members have
+# imported etcd's data, as if they had not become healthy.
 part_image() {
-    use_cluster etcd
-    guide 1 "Change the image" 1
-    guide_everywhere "Change the image" 2
-    guide_everywhere "Change the image" 3
-    guide_everywhere "Change the image" 4
+    local node
+    # A new cluster, so that the members import directories that kubeadm has created.
+    create_cluster etcd
+
+    start_metastore_in_place
+    for node in 1 2 3; do eventually "cp$node runs MetaStore" runs_store "$node" metastore; done
+    copy_snapshot before-metastore.db
+    restore_etcd
+
+    start_metastore_in_place
+    guide_everywhere "Change the image" 5
     name_the_image
     check_cluster metastore
 
@@ -58,15 +72,21 @@ part_image() {
 # From etcd by live migration, with both mistakes in its last stage, and back by snapshot.
 part_live() {
     use_cluster etcd
+    forbid_downtime
     start_mirror_and_move_api_servers
     cut_over
     name_the_image
 
-    hand_over_without_step 1 2 'is stale: a live migration has cut over from this etcd'
-    hand_over_without_step 2 4 '--initial-cluster lists no other member'
+    last_stage_without_step 1 2 'is stale: a live migration has cut over from this etcd'
+    last_stage_without_step 2 4 '--initial-cluster lists no other member'
     guide 3 "Save kubeadm's configuration"
-    guide 3 "$hand_over" 1 2 3 4 5 6
-    delete_leftovers
+    guide 3 "$last_stage" 1 2
+    # Without step 3, the member is still running, and its data must stay.
+    must_refuse 3 "$last_stage" 4
+    must_refuse 3 "$last_stage" 5
+    must_refuse 3 "$last_stage"
+    guide 3 "$last_stage" 3 4 5 6
+    guide_everywhere "$last_stage"
     check_cluster metastore
 
     upgrade
@@ -77,6 +97,7 @@ part_live() {
 # Leaves a live migration before the cutover.
 part_emergency_exit() {
     use_cluster etcd
+    forbid_downtime
     start_mirror_and_move_api_servers
     shell 1 'ctl $address:12379 mirror status | grep ^mirroring:'
     emergency_exit
@@ -86,10 +107,20 @@ part_emergency_exit() {
 part_rollback() {
     local rollback
     use_cluster etcd
+    forbid_downtime
     start_mirror_and_move_api_servers
     cut_over
 
     guide_everywhere "Roll back" 1
+
+    # A rollback that fails leaves a healthy etcd with stale data. No API server may be sent there.
+    guide 1 "Roll back" 2 4
+    eventually "the stale etcd is healthy" shell 1 'ctl $address:2379 endpoint health'
+    must_refuse 2 "Roll back" 5
+    must_refuse 1 "Emergency exit" 1
+    shell 1 'stop_pod etcd'
+    guide 1 "Roll back" 1
+
     guide 1 "Roll back" 2
     guide 1 "Roll back" 3 &>"$work/rollback.log" &
     rollback=$!
@@ -99,6 +130,9 @@ part_rollback() {
     cat "$work/rollback.log"
     check_writes 1 2 3
 
+    # The step is interrupted on cp2, after it has added the learner.
+    shell 2 'retry add_member $first:2379 --learner --peer-urls https://$address:2380'
+    shell 2 'ctl $first:2379 member remove $(member_id $first:2379)'
     guide 2 "Roll back" 5
     guide 3 "Roll back" 5
     check_writes 1 2 3
@@ -108,7 +142,30 @@ part_rollback() {
 
 # --- the guide's procedures
 
-hand_over="Hand the members over to kubeadm"
+last_stage="Let kubeadm manage the members"
+
+# must_refuse NODE HEADING [STEP]: the step is run at the wrong time, so it must fail, and must
+# leave the manifests and the data directories where they are.
+must_refuse() {
+    local before
+    guide_block sh "${@:2}" >/dev/null
+    before=$(layout "$1")
+    ! guide "$@" || die "'$2' ${3:-} has run at the wrong time"
+    output_is "$before" layout "$1"
+}
+layout() { on "$1" sh -c 'ls -di /etc/kubernetes/manifests/* /var/lib/etcd*/member /var/lib/metastore/member 2>/dev/null || true'; }
+
+# Steps 1 to 4 of "Change the image".
+start_metastore_in_place() {
+    allow_downtime
+    guide_everywhere "Save kubeadm's configuration"
+    must_refuse 1 "Change the image" 3
+    guide_everywhere "Change the image" 1
+    guide 1 "Change the image" 2
+    must_refuse 1 "Change the image" 4
+    guide_everywhere "Change the image" 3
+    guide_everywhere "Change the image" 4
+}
 
 name_the_image() {
     grep '^    ' <<<"$image_settings" >"$work/settings"
@@ -117,7 +174,7 @@ name_the_image() {
 
 delete_leftovers() {
     local node
-    for node in 1 2 3; do shell "$node" 'rm -rf /var/lib/{metastore,etcd-old-*} ~/{etcd,metastore}.yaml ~/*.db'; done
+    for node in 1 2 3; do shell "$node" 'rm -rf /var/lib/{metastore,etcd}-old-* ~/{etcd,metastore}.yaml ~/*.db'; done
 }
 
 start_mirror_and_move_api_servers() {
@@ -134,60 +191,80 @@ start_mirror_and_move_api_servers() {
 }
 
 cut_over() {
+    must_refuse 2 "Cut over" 2
+    must_refuse 2 "Roll back" 1
+    must_refuse 2 "$last_stage" 2
+
     eventually "the cutover's checks pass" shell 1 'ctl $address:12379 cutover --dry-run'
     # On a busy machine, a cutover can exceed its --max-pause. It is then aborted, and can be repeated.
     eventually "the cutover succeeds" guide 1 "Cut over" 1
 
     # etcd is still running, with stale data.
-    ! guide 2 "Emergency exit" 1 || die "the emergency exit works after the cutover"
-    on 2 test -e /etc/kubernetes/manifests/metastore.yaml
+    must_refuse 2 "Emergency exit" 1
 
     guide_everywhere "Cut over" 2
     check_writes 1 2 3
 }
 
-# hand_over_without_step NODE STEP MESSAGE: forgets that step, and goes on although later ones fail.
+# last_stage_without_step NODE STEP MESSAGE: forgets that step, and goes on although later ones fail.
 # The member must exit with MESSAGE. Then corrects the mistake as the guide says.
-hand_over_without_step() {
+last_stage_without_step() {
     local node=$1 number
     grep -qF -e "\`$3\`" "$guide_file" || die "the guide does not explain '$3'"
 
     guide "$node" "Save kubeadm's configuration"
     for number in 1 2 3 4 5; do
-        [ "$number" = "$2" ] || guide "$node" "$hand_over" "$number" || step "step $number failed"
+        [ "$number" = "$2" ] || guide "$node" "$last_stage" "$number" || step "step $number failed"
     done
 
     eventually "the member has refused to start twice" has_refused_twice "$node" "$3"
     check_writes $((node % 3 + 1)) $(((node + 1) % 3 + 1))
 
     shell "$node" 'stop_pod etcd'
-    guide "$node" "$hand_over" 2 4 5 6
+    guide "$node" "$last_stage" 2 4 5 6
     check_writes 1 2 3
 }
 # The kubelet names a container's log after the number of its restarts.
 has_refused_twice() { on "$1" grep -rlF -e "$2" /var/log/pods --include '[1-9]*.log' | grep /etcd/; }
 
 emergency_exit() {
+    # The step is interrupted on cp1, after it has stopped MetaStore.
+    shell 1 'stop_pod metastore'
     guide_everywhere "Emergency exit" 1
     guide_everywhere "Emergency exit" 2
     check_cluster etcd
 }
 
 go_back_to_etcd() {
-    local node
+    allow_downtime
     edit_configuration -E '/^    image(Repository|Tag):/d'
     guide_everywhere "Save kubeadm's configuration"
     guide_everywhere "Go back to etcd" 1
+    must_refuse 1 "Go back to etcd" 3
     guide_everywhere "Go back to etcd" 2
 
     guide 1 "Go back to etcd" 3
-    for node in 2 3; do
-        on 1 sh -c 'cat ~/back.db' | docker exec --interactive "$cluster-cp$node" sh -c 'cat >~/back.db'
-    done
+    copy_snapshot back.db
+    restore_etcd
+}
 
+# copy_snapshot FILE: copies the file from the home directory on cp1 to ~/back.db on every node.
+copy_snapshot() {
+    local node
+    on 1 sh -c "cat ~/$1" >"$work/back.db"
+    for node in 1 2 3; do
+        docker exec --interactive "$cluster-cp$node" sh -c 'cat >~/back.db' <"$work/back.db"
+    done
+}
+
+# Steps 4 to 6 of "Go back to etcd".
+restore_etcd() {
     guide_everywhere "Go back to etcd" 4
     guide_everywhere "Go back to etcd" 5
     guide_everywhere "Go back to etcd" 6
+    # The snapshot is out of date now.
+    must_refuse 1 "Go back to etcd" 4
+
     delete_leftovers
     check_cluster etcd
 }
@@ -232,10 +309,33 @@ upgrade() {
         for name in server peer healthcheck-client; do
             output_is_not "${before[$name]}" expiry "$node" "$name"
         done
-        eventually "cp$node serves its new certificate" output_is "$(expiry "$node" server)" served_expiry "$node" 2379
-        eventually "cp$node serves its new peer certificate" output_is "$(expiry "$node" peer)" served_expiry "$node" 2380
+        check_served_certificates "$node"
     done
     check_cluster metastore
+}
+
+# renew_certificates NODE: follows the runbook "A certificate is expiring". The member must serve
+# its new certificates without a restart.
+renew_certificates() {
+    local before component
+    step "cp$1: kubeadm certs renew all"
+    before=$(expiry "$1" server)
+    on "$1" kubeadm certs renew all
+    output_is_not "$before" expiry "$1" server
+
+    # The kubelet restarts them.
+    for component in kube-{apiserver,controller-manager,scheduler}; do
+        on "$1" pkill --full "^$component"
+    done
+
+    check_served_certificates "$1"
+    check_cluster metastore
+}
+
+# check_served_certificates NODE: the member presents the certificates that are in kubeadm's files.
+check_served_certificates() {
+    eventually "cp$1 serves its new certificate" output_is "$(expiry "$1" server)" served_expiry "$1" 2379
+    eventually "cp$1 serves its new peer certificate" output_is "$(expiry "$1" peer)" served_expiry "$1" 2380
 }
 expiry() { on "$1" openssl x509 -noout -enddate -in "/etc/kubernetes/pki/etcd/$2.crt"; }
 served_expiry() { on "$1" sh -c "openssl s_client -connect ${addresses[$1]}:$2 2>/dev/null | openssl x509 -noout -enddate"; }
