@@ -1309,7 +1309,9 @@ fn slow_leader(seed: u64) -> Result<String, String> {
     simulation.transfer_leadership(slow);
     simulation.step_for(TRANSFER_TICKS_MAX)?;
     if simulation.wait_for_leader()? != slow {
-        return Err(format!("{slow} was made leader, and has transferred leadership"));
+        return Err(format!(
+            "{slow} was made leader, and has transferred leadership"
+        ));
     }
 
     simulation.network.slow_down(slow, 0);

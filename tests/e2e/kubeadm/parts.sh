@@ -1,6 +1,6 @@
 # Sourced by run.sh. Each part can run alone. To save time, a part continues on the cluster of the
 # previous one if that runs the store that it needs.
-# shellcheck shell=bash disable=SC2154,SC2016 # run.sh sets the variables, and the nodes expand some.
+# shellcheck shell=bash disable=SC2154,SC2016 # run.sh and the nodes set the variables.
 
 # --- the parts
 
@@ -196,7 +196,7 @@ cut_over() {
     must_refuse 2 "$last_stage" 2
 
     eventually "the cutover's checks pass" shell 1 'ctl $address:12379 cutover --dry-run'
-    # On a busy machine, a cutover can exceed its --max-pause. It is then aborted, and can be repeated.
+    # On a busy machine, a cutover can exceed its --max-pause. It is then aborted, so repeat it.
     eventually "the cutover succeeds" guide 1 "Cut over" 1
 
     # etcd is still running, with stale data.
@@ -206,7 +206,7 @@ cut_over() {
     check_writes 1 2 3
 }
 
-# last_stage_without_step NODE STEP MESSAGE: forgets that step, and goes on although later ones fail.
+# last_stage_without_step NODE STEP MESSAGE: skips that step, and goes on even if later ones fail.
 # The member must exit with MESSAGE. Then corrects the mistake as the guide says.
 last_stage_without_step() {
     local node=$1 number

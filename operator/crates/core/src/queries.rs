@@ -164,9 +164,9 @@ pub(crate) fn transfer_leadership(context: &Context<'_>, from: u64) -> Option<Ac
 
 /// Describes two serving voters that cannot reach each other, if there are any.
 ///
-/// Both can be healthy, because a follower needs only the leader. But if the leader then stops, they
-/// cannot elect a new one. This is common just after both have got new Pods: where DNS responses
-/// are cached, each dials the other's previous address for another 30 s or so.
+/// Both can be healthy, because a follower needs only the leader. But if the leader then stops,
+/// they cannot elect a new one. This is common just after both have got new Pods: where DNS
+/// responses are cached, each dials the other's previous address for another 30 s or so.
 pub(crate) fn describe_disconnected_voters(context: &Context<'_>) -> Option<String> {
     let observed = context.observed;
     let mut serving = voters(observed);

@@ -7,7 +7,7 @@ both_ports="--listen-client-urls http://10.0.0.1:2379,"
 
 # flag MACHINE TEXT: prints the guide's flag that contains TEXT, with that machine's address.
 flag() { page_span $guide "$2" | sed "s/ /=/; s/10.0.0.1:/10.0.0.$1:/g"; }
-# is_served_by PROGRAM MACHINE: whether that program holds the machine's port 2379, and takes writes.
+# is_served_by PROGRAM MACHINE: whether that program accepts writes on the machine's port 2379.
 is_served_by() {
     ss --listening --tcp --processes src "10.0.0.$2:2379" | grep -F "\"$1\"" &&
         ctl "10.0.0.$2:2379" put key value
