@@ -591,6 +591,41 @@ async fn a_warm_standby_cuts_over_after_the_source_is_lost() {
     .await;
 }
 
+/// The new member receives a snapshot and log entries from the time before the cutover.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_joins_after_the_cutover_needs_no_source() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let mut source = Member::start(Binary::MetaStore).await;
+        let client = source.client();
+        client.put("imported", "value").await.unwrap();
+        let endpoints = format!("--mirror-endpoints={}", source.endpoint());
+        let flags = [&endpoints, "--max-learners=2"];
+        let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &flags).await;
+
+        // The first member builds a snapshot for the second, and keeps it for later ones.
+        cluster.add_member(true).await;
+        for number in 0..200 {
+            client.put(format!("k{number}"), "value").await.unwrap();
+        }
+        assert_in_sync(&client, &cluster.members[0].client()).await;
+        source.kill();
+        let output = ctl_at(
+            &cluster.members[0].endpoint(),
+            &["cutover", "--accept-data-loss"],
+        );
+        assert!(output.status.success(), "{output:?}");
+
+        cluster.options.flags = vec!["--max-learners=2".to_owned()];
+        let (index, _) = cluster.add_member(true).await;
+        let output = ctl_at(
+            &cluster.members[index].endpoint(),
+            &["get", "--consistency=s", "--print-value-only", "k199"],
+        );
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "value\n");
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn root_can_log_in_to_cut_over_after_the_source_is_lost() {
     with_test_timeout(TEST_TIMEOUT, async {

@@ -181,13 +181,26 @@ async fn all_running(members: &Result<Vec<Arc<SourceCluster>>, RunError>) -> boo
         .all(|is_running| is_running)
 }
 
+const CATCH_UP_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
 /// If this member has no client for the source, waits until the cluster is mirroring, and returns
 /// an error message. Never returns if the member has such a client.
 pub async fn detect_mirroring_without_source(keyspace: &Keyspace, source: &Source) -> String {
     if let Ok(Some(_)) = source {
         return std::future::pending().await;
     }
-    keyspace.mirror().wait_until_mirroring().await;
+
+    // A member that joins after the cutover replays the migration from a snapshot and the log. So
+    // its state counts only once it has caught up with the leader.
+    loop {
+        keyspace.mirror().wait_until_mirroring().await;
+        match keyspace.replication().catch_up_with_leader().await {
+            Ok(()) if keyspace.is_mirroring() => break,
+            Ok(()) => {}
+            Err(_) => tokio::time::sleep(CATCH_UP_RETRY_INTERVAL).await,
+        }
+    }
+
     match source {
         Err(error) => error.to_string(),
         Ok(_) => "this cluster is mirroring another one: start this member with --mirror-endpoints, like the other members".to_owned(),

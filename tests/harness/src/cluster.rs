@@ -39,7 +39,8 @@ pub struct Cluster {
     /// The fault-injecting TCP proxy in front of each member's peer port. Empty if the members
     /// connect directly.
     pub relays: Vec<Relay>,
-    options: ClusterOptions,
+    /// The options for members that are added from now on.
+    pub options: ClusterOptions,
 }
 
 /// Options shared by all members of a cluster.
