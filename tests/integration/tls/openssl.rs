@@ -24,6 +24,12 @@ make_ca() {
 }
 # sign NAME CA [EXTENSIONS [X509_OPTION]...]: issues a certificate, which is X.509 v1 if there are no extensions.
 sign() {
+  # Since OpenSSL 3.2, `openssl x509` always adds extensions, and only `openssl req` can write v1.
+  if [ $# = 2 ] && [[ $(openssl req -help 2>&1) = *-x509v1* ]]; then
+    openssl req -x509v1 -config /dev/null -new -key "$key.pem" -subj "/CN=$1" -CA "$2.pem" -CAkey "$issuer_key.pem" \
+      -set_serial "${serial:-$RANDOM}" -days 9 -out "$1.pem"
+    return
+  fi
   printf '%b' "${3:-}" >extensions
   openssl req -new -key "$key.pem" -subj "/CN=$1" -out request
   openssl x509 -req -in request -CA "$2.pem" -CAkey "$issuer_key.pem" -set_serial "${serial:-$RANDOM}" -days 9 \
