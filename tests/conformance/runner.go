@@ -63,8 +63,11 @@ func newRunner() *runner {
 
 // namespaceSetup prepares a new network namespace. TestEtcdPeerLocalAddr needs an address other
 // than 127.0.0.1, and finds it by looking up the route to 8.8.8.8. No packet leaves the namespace.
+//
+// kube-apiserver does not start without a default route, from which it derives its own address.
 const namespaceSetup = "ip link set lo up && ip address add 192.0.2.10/32 dev lo && " +
-	"ip route add 8.8.8.8 dev lo src 192.0.2.10"
+	"ip route add 8.8.8.8 dev lo src 192.0.2.10 && " +
+	`{ [ -z "$KUBE_INTEGRATION_ETCD_URL" ] || ip route add default dev lo src 192.0.2.10; }`
 
 func findIsolationCommand() []string {
 	for _, flags := range [][]string{{"--net"}, {"--net", "--map-root-user"}} {
@@ -93,6 +96,24 @@ func (r *runner) prepareGo() {
 	r.test2json = goOutput(etcdModule, "tool", "-n", "test2json")
 }
 
+// sourceLinks is the directory, beside the test binaries, that linkKubernetesSources fills.
+const sourceLinks = "sources"
+
+// linkKubernetesSources lets the test API servers find their certificates. They look beside their
+// own source files, which -trimpath has recorded as MODULE@VERSION/…, below the directory
+// $TEST_SRCDIR/$TEST_WORKSPACE. The module cache has other names for modules that go.mod replaces.
+func (r *runner) linkKubernetesSources() {
+	for _, module := range []string{"k8s.io/kubernetes", "k8s.io/apiextensions-apiserver"} {
+		listed := goOutput(kubernetesModule, "list", "-m", "-f", "{{.Path}}@{{.Version}} {{.Dir}}", module)
+		name, directory, _ := strings.Cut(listed, " ")
+
+		link := filepath.Join(r.bin, sourceLinks, name)
+		check(os.MkdirAll(filepath.Dir(link), 0o755))
+		_ = os.Remove(link)
+		check(os.Symlink(directory, link))
+	}
+}
+
 // build compiles a suite and lists its tests.
 func (r *runner) build(s suite) (tests []*test) {
 	if r.test2json == "" {
@@ -101,6 +122,9 @@ func (r *runner) build(s suite) (tests []*test) {
 	log.Printf("building %s", s.name)
 	goOutput(s.module, "test", "-c", "-tags=e2e", "-vet=off", "-ldflags=-s", "-o", r.binary(s), s.pkg)
 	source := goOutput(s.module, "list", "-f", "{{.Dir}}", s.pkg)
+	if s.module == kubernetesModule {
+		r.linkKubernetesSources()
+	}
 
 	list := exec.Command(r.binary(s), "-test.list=^Test")
 	list.Env = r.environment(s, os.TempDir())
@@ -124,6 +148,7 @@ func (r *runner) environment(s suite, tempDir string) []string {
 		// this URL. With the default port, 2379, they could write into the developer's own store.
 		path = r.bin + ":" + path
 		variables = append(variables, "KUBE_INTEGRATION_ETCD_URL=http://127.0.0.1:0")
+		variables = append(variables, "TEST_SRCDIR="+r.bin, "TEST_WORKSPACE="+sourceLinks)
 	}
 	return append(variables, "PATH="+path)
 }
