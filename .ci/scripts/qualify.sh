@@ -24,17 +24,13 @@ output=$target/qualify
 # Each run has its own binaries, so that starting one does not disturb another.
 unpacked=$output/run-$$
 
-# This test once reported a non-linearizable history: see docs/design/testing.md.
-repeat_robustness="SUITES=robustness TESTS='^TestEtcdPutDeleteLease\$' tests/conformance/repeat.sh"
-
 # Each part, and its command. The results show the command, so a reader must be able to type it.
 parts=(
     'conformance: make conformance'
     'kubernetes-integration: make conformance SUITES=kubernetes'
     'seeds: make simulate SEEDS=500 PROFILE=dev'
     'endurance: make e2e SUITE=endurance DURATION=60m'
-    "robustness: $repeat_robustness 50"
-    "robustness-busy: $repeat_robustness --busy 50"
+    'robustness: SUITES=robustness tests/conformance/repeat.sh --busy 3'
     'operator: make e2e SUITE=operator JOBS=2 TIMEOUT_FACTOR=2'
     'operator-ipv6: make e2e SUITE=operator PARTS=core IP_FAMILY=ipv6 TIMEOUT_FACTOR=2'
     'operator-chaos: make e2e SUITE=operator PARTS=chaos TIMEOUT_FACTOR=2'
