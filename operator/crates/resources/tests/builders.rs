@@ -954,3 +954,20 @@ fn days_are_rendered_as_hours() {
         .find(|object| object["kind"] == "Certificate");
     assert_eq!(certificate.unwrap()["spec"]["duration"], "2160h");
 }
+
+/// The operator guide recommends this overlay for Kubernetes clusters that cache DNS responses.
+#[test]
+fn an_overlay_can_delay_readiness_without_replacing_the_probe() {
+    let probe = |desired: serde_json::Value| {
+        let spec = spec(desired);
+        let set = to_json(stateful_set(&test_cluster(&spec), "a", "running", 1, None));
+        set["spec"]["template"]["spec"]["containers"][0]["readinessProbe"].clone()
+    };
+    let mut expected = probe(json!({}));
+    assert_eq!(expected["httpGet"]["path"], "/readyz");
+    expected["initialDelaySeconds"] = json!(35);
+
+    let container = json!({"name": "metastore", "readinessProbe": {"initialDelaySeconds": 35}});
+    let overlay = json!({"spec": {"containers": [container]}});
+    assert_eq!(probe(json!({"pods": {"overlay": overlay}})), expected);
+}
