@@ -9,12 +9,16 @@ use crate::action::{Action, StateUpdate, TaskStep};
 use crate::classify::{ClusterHealth, observed_member};
 use crate::observation::{LoginState, MemberObservation, TaskObservation};
 use crate::queries::{
-    failure_reason, list_entry_by_name, may_remove, pick_transferee, prefer_follower,
+    describe_disconnected_voters, failure_reason, list_entry_by_name, may_remove, pick_transferee,
+    prefer_follower,
 };
-use crate::step::{Context, Step};
+use crate::step::{Context, Scope, Step};
 
 /// How long a member must be down before a task treats it as failed rather than restarting.
 const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(60);
+/// How long a `moveLeader` task waits for the voters to reach each other. DNS responses are usually
+/// cached for 30 s.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Enables or disables authentication to match the spec.
 pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
@@ -332,12 +336,28 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
         Some(transferee) if transferee == from => {
             finish(task, JobPhase::Succeeded, format!("{to} is the leader"))
         }
-        Some(to) => step(
-            task,
-            TaskStep::MoveLeader { from, to },
-            "transferring leadership",
-        ),
+        Some(to) => wait_for_connected_voters(context, task).unwrap_or_else(|| {
+            let transfer = TaskStep::MoveLeader { from, to };
+            step(task, transfer, "transferring leadership")
+        }),
     })
+}
+
+/// Delays a `moveLeader` task while two voters cannot reach each other: if one of them became the
+/// leader, the other would stop serving. The task fails after a timeout, because it blocks all
+/// later tasks.
+fn wait_for_connected_voters(context: &Context<'_>, task: &TaskObservation) -> Option<Step> {
+    let problem = describe_disconnected_voters(context)?;
+
+    let started_at = task.status.started_at.as_ref();
+    if started_at.is_none_or(|at| context.has_elapsed(at.0, RECONNECT_TIMEOUT)) {
+        let result = format!("did not transfer leadership, because {problem}");
+        return Some(finish(task, JobPhase::Failed, result));
+    }
+
+    let name = &task.name;
+    let why = format!("task {name}: waiting to transfer leadership, because {problem}");
+    Some(Step::hold(Scope::Members, why))
 }
 
 /// Marks a member, so that `add_voter` and `remove_surplus_voter` replace it. Succeeds once the

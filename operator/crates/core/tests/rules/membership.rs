@@ -243,3 +243,23 @@ fn learner_is_promoted_at_90_percent_of_the_log() {
         }
     );
 }
+
+/// The remaining voters might be unable to keep a leader.
+#[test]
+fn the_leader_is_not_removed_while_its_followers_cannot_reach_each_other() {
+    let (mut spec, mut observed) = healthy_cluster(4);
+    spec.replicas = 3;
+    observed.persisted.as_mut().unwrap().member_to_replace = Some("m1".into());
+
+    response_mut(&mut observed.members[1]).disconnected_peers = vec![3];
+    assert_eq!(
+        assert_waits(&spec, &observed).why,
+        "waiting to remove the leader, because m2 cannot reach m3"
+    );
+
+    response_mut(&mut observed.members[1]).disconnected_peers = vec![];
+    assert!(matches!(
+        next_action(&spec, &observed),
+        Action::MoveLeader { from: 1, .. }
+    ));
+}

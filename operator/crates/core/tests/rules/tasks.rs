@@ -247,3 +247,32 @@ fn a_standby_without_its_source_runs_only_the_tasks_that_end_the_outage() {
     observed.tasks.insert(0, cutover(false));
     assert_waits(&spec, &observed);
 }
+
+/// If m2 became the leader, m3 would have no leader, and could not serve its clients.
+#[test]
+fn move_leader_task_waits_for_the_voters_to_reach_each_other_and_then_fails() {
+    let (spec, mut observed) = healthy_cluster(3);
+    observed.tasks = vec![mark_running(task(TaskSpec {
+        move_leader: Some(MoveLeaderTask { to: "m2".into() }),
+        ..TaskSpec::default()
+    }))];
+    response_mut(&mut observed.members[1]).disconnected_peers = vec![3];
+
+    observed.tasks[0].status.started_at = Some(Time(ago(119)));
+    let decision = assert_waits(&spec, &observed);
+    assert!(decision.why.ends_with("m2 cannot reach m3"), "{decision:?}");
+
+    // The task must not block later tasks forever.
+    observed.tasks[0].status.started_at = Some(Time(ago(121)));
+    let failure = TaskStep::Finish {
+        phase: JobPhase::Failed,
+        result: "did not transfer leadership, because m2 cannot reach m3".into(),
+    };
+    assert_eq!(next_task_step(&spec, &observed), failure);
+
+    response_mut(&mut observed.members[1]).disconnected_peers = vec![];
+    assert_eq!(
+        next_task_step(&spec, &observed),
+        TaskStep::MoveLeader { from: 1, to: 2 }
+    );
+}
