@@ -45,7 +45,8 @@ pub(crate) async fn read_history(
     let mut args = vec!["metastore-history".to_owned(), command.to_owned()];
     args.extend(arguments);
     if plugin.cluster(name).await?.spec.history.is_none() {
-        return run_connected(plugin, name, None, &args).await;
+        let service = format!("service/{name}");
+        return run_connected(plugin, name, &service, None, &args).await;
     }
 
     let labels = format!(

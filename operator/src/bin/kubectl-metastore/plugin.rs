@@ -150,6 +150,12 @@ pub(crate) fn is_running(pod: &Pod) -> bool {
     phase == Some("Running") && pod.metadata.deletion_timestamp.is_none()
 }
 
+pub(crate) fn is_ready(pod: &Pod) -> bool {
+    let conditions = pod.status.as_ref().and_then(|it| it.conditions.as_ref());
+    let mut conditions = conditions.into_iter().flatten();
+    conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+}
+
 pub(crate) fn secret_value(secret: &Secret, key: &str) -> anyhow::Result<Vec<u8>> {
     let data = secret.data.as_ref().and_then(|data| data.get(key));
     let data = data.ok_or_else(|| anyhow!("the Secret {} has no {key}", secret.name_any()))?;

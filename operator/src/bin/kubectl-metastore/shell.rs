@@ -5,10 +5,12 @@ use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use metastore_operator_api::names;
 
 use crate::credentials::client_secrets;
-use crate::plugin::{Plugin, exit_code};
+use crate::plugin::{Plugin, exit_code, is_ready, is_running};
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -23,19 +25,34 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<ExitCode> {
-    run_connected(
-        plugin,
-        &options.cluster,
-        options.user.as_deref(),
-        &options.command,
-    )
-    .await
+    let name = &options.cluster;
+
+    // Only one port is forwarded, and commands such as `cutover` must reach the leader.
+    let target = match serving_leader_pod(plugin, name).await {
+        Some(pod) => format!("pod/{pod}"),
+        None => format!("service/{name}"),
+    };
+
+    let user = options.user.as_deref();
+    run_connected(plugin, name, &target, user, &options.command).await
 }
 
-/// Forwards a local port to the cluster's Service, and runs a command that uses it.
+/// Returns the Pod of the leader in the cluster's status, if the Service routes clients to it. The
+/// status may be stale. An error counts as no leader, because the Service may still work.
+async fn serving_leader_pod(plugin: &Plugin, name: &str) -> Option<String> {
+    let leader = plugin.cluster(name).await.ok()?.status?.leader?;
+    let pod: Pod = plugin.get(&names::pod(&leader)).await.ok()?;
+
+    let is_in_service = pod.labels().contains_key(names::SERVING_LABEL);
+    (is_in_service && is_running(&pod) && is_ready(&pod)).then(|| pod.name_any())
+}
+
+/// Forwards a local port to `target`, which is `service/NAME` or `pod/NAME`, and runs a command
+/// that uses it.
 pub(crate) async fn run_connected(
     plugin: &Plugin,
     name: &str,
+    target: &str,
     user: Option<&str>,
     command: &[String],
 ) -> anyhow::Result<ExitCode> {
@@ -50,7 +67,7 @@ pub(crate) async fn run_connected(
         options.extend([("USER", user), ("PASSWORD", password)]);
     }
 
-    let forward = PortForward::start(plugin.connection.kubectl(), &plugin.namespace, name)?;
+    let forward = PortForward::start(plugin.connection.kubectl(), &plugin.namespace, target)?;
     options.push((
         "ENDPOINTS",
         format!("{}://localhost:{}", secrets.scheme(), forward.port),
@@ -92,10 +109,9 @@ struct PortForward {
 }
 
 impl PortForward {
-    fn start(mut kubectl: Command, namespace: &str, cluster: &str) -> anyhow::Result<Self> {
+    fn start(mut kubectl: Command, namespace: &str, target: &str) -> anyhow::Result<Self> {
         let mut child = kubectl
-            .args(["port-forward", "--namespace", namespace])
-            .arg(format!("service/{cluster}"))
+            .args(["port-forward", "--namespace", namespace, target])
             .arg(format!(":{}", names::CLIENT_PORT))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

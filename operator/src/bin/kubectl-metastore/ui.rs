@@ -12,7 +12,7 @@ use metastore_operator_api::names;
 use tokio::net::UnixListener;
 
 use crate::credentials::client_secrets;
-use crate::plugin::Plugin;
+use crate::plugin::{Plugin, is_ready};
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -73,15 +73,8 @@ async fn pod_of_service(plugin: &Plugin, name: &str) -> anyhow::Result<String> {
         .await?;
 
     let running = pods.iter().filter_map(|pod| {
-        let status = pod
-            .status
-            .as_ref()
-            .filter(|it| it.phase.as_deref() == Some("Running"))?;
-        let mut conditions = status.conditions.iter().flatten();
-        Some((
-            conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
-            pod.name_any(),
-        ))
+        let phase = pod.status.as_ref()?.phase.as_deref()?;
+        (phase == "Running").then(|| (is_ready(pod), pod.name_any()))
     });
     running
         .max()

@@ -322,3 +322,72 @@ async fn undo_of_a_kubernetes_object_names_the_alternatives() {
     );
     assert_eq!(harness.paths("metastoretasks"), [""; 0]);
 }
+
+/// Runs `kubectl metastore shell`, and returns the target of its port forward and the endpoint that
+/// the command gets. The operator does not run, so the cluster's status does not change.
+async fn shell_connection(harness: &Harness) -> (String, String) {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let dir = tempfile::tempdir().unwrap();
+    let kubectl = dir.path().join("kubectl");
+    let script = "#!/bin/sh\nprintf %s \"$4\" >&2\necho 'Forwarding from 127.0.0.1:1 -> 2379'\n";
+    std::fs::write(&kubectl, script).unwrap();
+    std::fs::set_permissions(&kubectl, std::fs::Permissions::from_mode(0o700)).unwrap();
+
+    let print_endpoint = r#"printf %s "$ETCDCTL_ENDPOINTS""#;
+    let output = Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"))
+        .env("PATH", dir.path())
+        .env("KUBECONFIG", harness.write_kubeconfig(dir.path()))
+        .args(["shell", "c", "--", "/bin/sh", "-c", print_endpoint])
+        .output();
+    let output = output.await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (text(output.stderr), text(output.stdout))
+}
+
+/// Commands such as `cutover` must reach the leader, and only one port is forwarded.
+#[tokio::test]
+async fn shell_connects_to_the_leader_if_its_pod_is_serving() {
+    let harness = three_member_cluster().await;
+    let pod = names::pod(harness.status()["leader"].as_str().unwrap());
+    assert_eq!(shell_connection(&harness).await.0, format!("pod/{pod}"));
+
+    // The status may be stale, for example because the operator is down.
+    let path = format!("pods/{pod}");
+    let serving = harness.get(&path);
+    for change in [
+        json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}),
+        json!({"metadata": {"deletionTimestamp": "2027-01-01T00:00:00Z"}}),
+        json!({"metadata": {"labels": {(names::SERVING_LABEL): null}}}),
+    ] {
+        let mut changed = serving.clone();
+        merge(&mut changed, change.clone());
+        *harness.world().object_mut(&path) = changed;
+        assert_eq!(shell_connection(&harness).await.0, "service/c", "{change}");
+    }
+
+    harness.world().objects.remove(&path);
+    assert_eq!(shell_connection(&harness).await.0, "service/c");
+}
+
+/// While TLS is being enabled, the spec is ahead of the members.
+#[tokio::test]
+async fn shell_uses_tls_only_once_the_status_has_a_tls_endpoint() {
+    let harness = three_member_cluster().await;
+    harness.spec()["tls"] = json!({"client": {"mode": "Required"}, "issuer": {"operatorCA": {}}});
+    let name = names::client_secret("c");
+    let data = json!({"ca.crt": "eA==", "tls.crt": "eA==", "tls.key": "eA=="});
+    harness.insert(
+        &format!("secrets/{name}"),
+        json!({"metadata": {"name": name}, "data": data}),
+    );
+
+    for scheme in ["http", "https"] {
+        harness.world().object_mut("metastoreclusters/c")["status"]["endpoint"] =
+            json!(format!("{scheme}://c.n.svc:2379"));
+        let (_, endpoint) = shell_connection(&harness).await;
+        assert_eq!(endpoint, format!("{scheme}://localhost:1"));
+    }
+}
