@@ -86,7 +86,7 @@ podAnnotations: {}
 podLabels: {}
 # Additional labels of the chart's objects.
 commonLabels: {}
-# Additional annotations of the operator's Deployment.
+# Additional annotations of the chart's objects.
 commonAnnotations: {}
 # Replaces the chart's name in the names of its objects.
 nameOverride: ""

@@ -438,6 +438,34 @@ fn crds_are_installed_and_kept_unless_turned_off() {
 
 #[test]
 #[ignore = "needs external tools"]
+fn common_annotations_reach_every_object_of_the_operator_chart() {
+    let Some(helm) = Helm::find() else {
+        return;
+    };
+
+    // With `watch.namespaces`, the chart has Roles instead of a ClusterRole.
+    for namespaces in [json!([]), json!(["one"])] {
+        let values = json!({
+            "commonAnnotations": {"team": "a", "scope": "common"},
+            "crds": {"annotations": {"scope": "own"}},
+            "serviceAccount": {"annotations": {"scope": "own"}},
+            "monitoring": {"podMonitor": true, "prometheusRule": true, "dashboard": true},
+            "networkPolicy": {"enabled": true},
+            "watch": {"namespaces": namespaces},
+        });
+
+        for object in helm.objects("try", "metastore-operator", &values) {
+            let kind = object["kind"].as_str().unwrap();
+            let has_own = ["CustomResourceDefinition", "ServiceAccount"].contains(&kind);
+            let annotations = &object["metadata"]["annotations"];
+            assert_eq!(annotations["team"], "a", "{kind}");
+            assert_eq!(annotations["scope"] == "own", has_own, "{kind}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs external tools"]
 fn the_cluster_chart_works_as_an_optional_dependency() {
     let Some(helm) = Helm::find() else {
         return;

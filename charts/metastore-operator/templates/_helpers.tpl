@@ -25,6 +25,13 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 {{- end }}
 
+{{/* The `annotations` field of an object's metadata, or nothing if there are no annotations. */}}
+{{- define "metastore-operator.annotations" -}}
+{{- with .Values.commonAnnotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+{{- end }}
+{{- end }}
+
 {{/* OpenShift rejects Pods that set their own user IDs. */}}
 {{- define "metastore-operator.podSecurity" -}}
 {{- toYaml (ternary (omit .Values.podSecurityContext "runAsUser" "runAsGroup" "fsGroup") .Values.podSecurityContext .Values.openshift) -}}

@@ -4,9 +4,7 @@ metadata:
   name: {{ include "metastore-operator.fullname" . }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "metastore-operator.labels" . | nindent 4 }}
-  {{- with .Values.commonAnnotations }}
-  annotations: {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "metastore-operator.annotations" . }}
 spec:
   replicas: {{ .Values.replicas }}
   {{- with .Values.updateStrategy }}

@@ -9,6 +9,7 @@ metadata:
     {{- with .Values.monitoring.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
+  {{- include "metastore-operator.annotations" . }}
 spec:
   selector:
     matchLabels: {{- include "metastore-operator.selector" . | nindent 6 }}
@@ -33,6 +34,7 @@ metadata:
     {{- with .Values.monitoring.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
+  {{- include "metastore-operator.annotations" . }}
 spec:
   groups:
     {{- $leader := printf "absent(metastore_operator_leader{namespace=%q}" .Release.Namespace }}
@@ -53,6 +55,7 @@ metadata:
   labels:
     {{- include "metastore-operator.labels" . | nindent 4 }}
     grafana_dashboard: "1"
+  {{- include "metastore-operator.annotations" . }}
 data:
   metastore.json: |
     {{- .Files.Get "files/dashboard.json" | required "files/dashboard.json is missing" | nindent 4 }}
@@ -65,6 +68,7 @@ metadata:
   name: {{ include "metastore-operator.fullname" . }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "metastore-operator.labels" . | nindent 4 }}
+  {{- include "metastore-operator.annotations" . }}
 spec:
   podSelector:
     matchLabels: {{- include "metastore-operator.selector" . | nindent 6 }}

@@ -5,7 +5,7 @@ metadata:
   name: {{ include "metastore-operator.serviceAccount" . }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "metastore-operator.labels" . | nindent 4 }}
-  {{- with .Values.serviceAccount.annotations }}
+  {{- with mustMergeOverwrite (dict) (.Values.commonAnnotations | default dict) (.Values.serviceAccount.annotations | default dict) }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 {{- end }}
@@ -17,6 +17,7 @@ metadata:
   name: {{ include "metastore-operator.fullname" . }}-lease
   namespace: {{ .Release.Namespace }}
   labels: {{- include "metastore-operator.labels" . | nindent 4 }}
+  {{- include "metastore-operator.annotations" . }}
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -32,6 +33,7 @@ metadata:
   name: {{ include "metastore-operator.fullname" . }}-lease
   namespace: {{ .Release.Namespace }}
   labels: {{- include "metastore-operator.labels" . | nindent 4 }}
+  {{- include "metastore-operator.annotations" . }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -49,6 +51,7 @@ metadata:
   name: {{ include "metastore-operator.fullname" $ }}
   namespace: {{ . }}
   labels: {{- include "metastore-operator.labels" $ | nindent 4 }}
+  {{- include "metastore-operator.annotations" $ }}
 rules:
   {{- include "metastore-operator.rules" $ | nindent 2 }}
 ---
@@ -58,6 +61,7 @@ metadata:
   name: {{ include "metastore-operator.fullname" $ }}
   namespace: {{ . }}
   labels: {{- include "metastore-operator.labels" $ | nindent 4 }}
+  {{- include "metastore-operator.annotations" $ }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -74,6 +78,7 @@ kind: ClusterRole
 metadata:
   name: {{ include "metastore-operator.fullname" . }}
   labels: {{- include "metastore-operator.labels" . | nindent 4 }}
+  {{- include "metastore-operator.annotations" . }}
 rules:
   {{- include "metastore-operator.rules" . | nindent 2 }}
   # To spread members, and to replace those whose volumes are tied to a cordoned node.
@@ -97,6 +102,7 @@ kind: ClusterRoleBinding
 metadata:
   name: {{ include "metastore-operator.fullname" . }}
   labels: {{- include "metastore-operator.labels" . | nindent 4 }}
+  {{- include "metastore-operator.annotations" . }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -117,6 +123,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
+  {{- include "metastore-operator.annotations" . }}
 rules:
   - apiGroups: [metastore.io]
     resources: ["*"]
@@ -130,6 +137,7 @@ metadata:
     {{- include "metastore-operator.labels" . | nindent 4 }}
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
+  {{- include "metastore-operator.annotations" . }}
 rules:
   - apiGroups: [metastore.io]
     resources: [metastoreclusters, metastoreclusters/scale, metastorebackups, metastorebackupschedules, metastorebackupstores, metastoretasks, metastoreusers]

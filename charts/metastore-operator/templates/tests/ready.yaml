@@ -7,6 +7,9 @@ metadata:
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- with omit (.Values.commonAnnotations | default dict) "helm.sh/hook" "helm.sh/hook-delete-policy" }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
   restartPolicy: Never
   serviceAccountName: {{ include "metastore-operator.serviceAccount" . }}
