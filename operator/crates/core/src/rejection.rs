@@ -4,7 +4,6 @@ use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterSpec, names};
 
 use crate::capacity::{FULL_PERCENT, capacity};
-use crate::effective_spec::good_spec;
 use crate::observation::{MemberPhase, Observation};
 use crate::schedule::Schedule;
 use crate::user::MAX_PASSWORD_BYTES;
@@ -202,6 +201,7 @@ fn running_version(observed: &Observation) -> Option<Version> {
     // settings back to that spec.
     let persisted = observed.persisted.as_ref();
     let persisted = persisted.filter(|it| it.good_spec_uid == observed.uid)?;
-    let good = good_spec(persisted).filter(|good| good.image.digest.is_empty())?;
+    let good = persisted.parse_good_spec();
+    let good = good.filter(|good| good.image.digest.is_empty())?;
     Version::parse(good.version.as_deref()?)
 }
