@@ -214,19 +214,11 @@ YAML
 }
 step "the cluster mirrors etcd" start_mirror
 
-# The command needs the leader, and the port that `shell` forwards may lead to another member.
-dry_run_cutover() (
-    exec 3< <(exec kubectl port-forward "$(leader secure)-0" :2379)
-    forward=$!
-    trap 'kill "$forward"' EXIT
-    read -r -t 30 _ _ address _ <&3 || return
-    in_shell secure env "ETCDCTL_ENDPOINTS=https://localhost:${address#*:}" metastorectl cutover --dry-run
-)
 move_clients() {
     run_task redirect 'redirectService: {service: etcd}'
     kubectl rollout restart statefulset/etcd
     kubectl rollout status statefulset/etcd --timeout="${timeout_seconds}s"
-    eventually "the cutover checks pass" dry_run_cutover
+    eventually "the cutover checks pass" in_shell secure metastorectl cutover --dry-run
     keep_working patroni
 }
 step "Patroni moves to the mirror" move_clients
