@@ -28,6 +28,7 @@ const AMBIGUITY_WINDOW_MS: i64 = HOUR_MS;
 /// An incident whose last change is within this window may still be in progress.
 const IN_PROGRESS_WINDOW_MS: i64 = 5 * SECOND_MS;
 const MAX_CANDIDATES_SHOWN: usize = 10;
+const LOG_HINT: &str = "`log` shows the changes, and --at accepts any restore point";
 
 /// The state that `undo` restores, or `show` prints.
 pub struct PastState {
@@ -281,8 +282,24 @@ impl RestorePointSearch<'_> {
             Source::Archive(timelines) if timelines.len() > 1 => {
                 "the archive has a gap before that revision; choose an older timeline with --timeline"
             }
-            Source::Archive(_) => "`log` shows the changes, and --at accepts any restore point",
+            Source::Archive(_) => LOG_HINT,
             _ => FROM_FLAG_HINT,
+        }
+    }
+
+    /// The advice if the search has found nothing. A search for incidents skips routine changes, so
+    /// the change that the user is looking for may be in the history all the same.
+    fn advice_if_not_found(&self, coverage: &Coverage) -> String {
+        let is_archive = matches!(self.reader.source, Source::Archive(_));
+        // The first change of a store has revision 2.
+        let has_whole_history = coverage.oldest <= 2;
+
+        if is_archive || self.selection.is_single() {
+            self.advice().to_owned()
+        } else if has_whole_history {
+            LOG_HINT.to_owned()
+        } else {
+            format!("{LOG_HINT}; for earlier revisions, {FROM_FLAG_HINT}")
         }
     }
 
@@ -294,13 +311,13 @@ impl RestorePointSearch<'_> {
         };
         let advice = hint
             .or(coverage.gaps.last().cloned())
-            .unwrap_or_else(|| self.advice().to_owned());
+            .unwrap_or_else(|| self.advice_if_not_found(coverage));
         let what = &self.selection.text;
         let oldest = coverage.oldest;
         let churn_note = if self.selection.is_single() {
             ""
         } else {
-            " (ignoring routine churn)"
+            " (ignoring routine churn, such as keys with leases)"
         };
         NothingToUndo(format!(
             "{what} has no {change} since revision {oldest}{churn_note}; {advice}"

@@ -435,6 +435,29 @@ async fn a_released_lock_is_not_an_incident() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_undo_of_only_leased_keys_asks_for_a_restore_point() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        let lease = setup.grant(600).await;
+        setup.put_with_lease("/services/a", "1", lease).await;
+        setup.put_with_lease("/services/b", "2", lease).await;
+        let expected = setup.keys("/services/").await;
+        let revision = setup.delete_prefix("/services/").await;
+
+        // The cluster still has the deletion, so an archive would not help.
+        let arguments = "prefix=/services/ --with-leases";
+        let error = setup.undo(arguments, 1);
+        assert_contains(&error, "such as keys with leases");
+        assert_contains(&error, "--at accepts any restore point");
+        assert!(!error.contains("--from"), "{error}");
+
+        setup.undo(&format!("{arguments} --at={}", revision - 1), 0);
+        assert_eq!(setup.keys("/services/").await, expected);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_post_incident_snapshot_is_not_mistaken_for_the_good_state() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
