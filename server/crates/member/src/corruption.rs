@@ -40,8 +40,11 @@ const NO_TIMEOUT: Duration = Duration::MAX;
 const SELF_CHECK_DELAY: Duration = Duration::from_secs(5);
 /// Minimum interval after a successful self-check.
 const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// A self-check reads all keys on every member, so the interval is at least this multiple of the
-/// hashing time.
+/// Maximum interval after a self-check. Without it, a process that was frozen for ten minutes while
+/// it was hashing would not check its data again for days.
+const SELF_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// A self-check reads all keys on every member, so the interval is this multiple of the hashing
+/// time.
 const SELF_CHECK_DELAY_FACTOR: u32 = 500;
 /// If hashing takes longer than this, the time of the next self-check is persisted, so that a
 /// restart does not trigger an early check. Otherwise a rolling restart of three members would read
@@ -517,6 +520,13 @@ fn first_self_check_delay(last: Option<PassedSelfCheck>, now: u64) -> Duration {
     SELF_CHECK_DELAY.max(Duration::from_secs(seconds_left))
 }
 
+/// The delay after a self-check whose hash took `hash_time`, without its pauses.
+fn next_self_check_delay(hash_time: Duration) -> Duration {
+    // The hash's pauses, which are as long as its work, count towards the interval.
+    let delay = (SELF_CHECK_DELAY_FACTOR - 1) * hash_time;
+    delay.clamp(SELF_CHECK_INTERVAL, SELF_CHECK_INTERVAL_MAX)
+}
+
 /// Runs the self-check, unless one of etcd's periodic checks is enabled.
 pub async fn check_self_periodically(member: Arc<Member>) {
     if !member.options.self_check_enabled || !member.options.use_os_threads {
@@ -544,8 +554,7 @@ pub async fn check_self_periodically(member: Arc<Member>) {
         let mut hash_time = Duration::ZERO;
         let outcome = member.check_self(pace, &mut hash_time).await;
 
-        // The hash's pauses, which are as long as its work, count towards the interval.
-        let long_delay = SELF_CHECK_INTERVAL.max((SELF_CHECK_DELAY_FACTOR - 1) * hash_time);
+        let long_delay = next_self_check_delay(hash_time);
         let is_equal = matches!(outcome, Ok(SelfCheck::Equal));
         let passed = (is_equal && hash_time > COSTLY_HASH_TIME).then(|| PassedSelfCheck {
             finished_at: health::now(),
@@ -646,6 +655,14 @@ mod tests {
         assert_eq!(delay(last, 10_300), 700);
         assert_eq!(delay(last, 20_000), 5, "the check is overdue");
         assert_eq!(delay(last, 0), 5, "the clock was set back");
+    }
+
+    #[test]
+    fn the_next_self_check_is_due_within_a_day() {
+        let delay = |seconds| next_self_check_delay(Duration::from_secs(seconds)).as_secs();
+        assert_eq!(delay(0), 60);
+        assert_eq!(delay(10), 4990);
+        assert_eq!(delay(600), 24 * 60 * 60, "the process was frozen");
     }
 
     fn hash(hash: u32, compact_revision: i64) -> HashKv {
