@@ -24,6 +24,9 @@ const FIXTURES: &str = concat!(
 );
 const ROOT_USER_FLAG: &str = "--user=root:secret";
 const ARCHIVE_FLAGS: &str = "--from=history --age-key-file=age.key";
+/// The data directories of a cluster after a live migration. The member `migrated` has the
+/// migration in its Raft log. The member `joined` has received its result in a Raft snapshot.
+const MIGRATED_MEMBERS: [&str; 2] = ["migrated", "joined"];
 
 /// A temporary directory that contains the fixtures. All commands run in this directory.
 struct Fixtures(TempDir);
@@ -74,6 +77,11 @@ impl Fixtures {
     fn builder(&self, engine: &str) -> MemberBuilder {
         let builder = MemberBuilder::new(Binary::MetaStore).data_dir(&self.path(engine));
         builder.flag(format!("--engine={engine}"))
+    }
+
+    fn migrated_builder(&self, name: &str) -> MemberBuilder {
+        let builder = MemberBuilder::new(Binary::MetaStore).name(name);
+        builder.data_dir(&self.path(name))
     }
 
     async fn restore(&self, file: &str) -> Member {
@@ -132,6 +140,21 @@ impl Fixtures {
         members
     }
 
+    /// Returns the state of one of the [`MIGRATED_MEMBERS`].
+    fn migrated_state(&self, member: &Member) -> Value {
+        let mirror = self.read(member, "mirror status");
+        assert_eq!(mirror["stage"], "authoritative", "{mirror}");
+        json!({
+            "keys": self.read(member, "get key --prefix"),
+            "hash": self.read(member, "endpoint hashkv"),
+            "leases": self.metastorectl(member, "lease list"),
+            "users": self.read(member, "user list"),
+            "alarms": self.metastorectl(member, "alarm list"),
+            "last mirrored revision": mirror["lastRevision"].as_i64().unwrap(),
+            "members": self.members(member),
+        })
+    }
+
     fn archived_changes(&self) -> Value {
         let log = self.run(&format!(
             "metastore-history log prefix= {ARCHIVE_FLAGS} -w json"
@@ -176,6 +199,18 @@ async fn assert_data_dir_opens(fixtures: &Fixtures, engine: &str) {
     member.assert_log_is_clean();
 }
 
+async fn assert_migrated_data_dirs_open(fixtures: &Fixtures) {
+    for name in MIGRATED_MEMBERS {
+        let expected = fixtures.expected(name);
+        let member = fixtures.migrated_builder(name).start().await;
+        assert_eq!(fixtures.migrated_state(&member), expected, "{name}");
+
+        fixtures.metastorectl(&member, "alarm disarm");
+        fixtures.metastorectl(&member, "put new value");
+        member.assert_log_is_clean();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_rocksdb_data_directory_opens() {
     with_test_timeout(
@@ -190,6 +225,15 @@ async fn an_old_memory_data_directory_opens() {
     with_test_timeout(
         TEST_TIMEOUT,
         assert_data_dir_opens(&Fixtures::unpack(), "memory"),
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_data_directories_of_a_live_migration_open() {
+    with_test_timeout(
+        TEST_TIMEOUT,
+        assert_migrated_data_dirs_open(&Fixtures::unpack()),
     )
     .await;
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use metastore_proto::etcdserverpb as pb;
 use metastore_tests::eventually;
 
 use super::*;
@@ -22,10 +23,13 @@ async fn new_fixtures_can_be_written() {
         for engine in ["rocksdb", "memory"] {
             fixtures.write(engine).await;
         }
+        fixtures.write_migration().await;
+
         // Most of a WAL segment is zeros. Sparse files keep the tarball small.
-        let tar_script = "find rocksdb memory -type f -size +64k -exec fallocate --dig-holes {} ';' && \
+        let tar_script = "find joined memory migrated rocksdb -type f -size +64k \
+                    -exec fallocate --dig-holes {} ';' && \
                     tar --sparse --sort=name --owner=0 --group=0 --numeric-owner -czf fixtures.tar.gz \
-                    age.key expected history memory rocksdb snapshot.db";
+                    age.key expected history joined memory migrated rocksdb snapshot.db";
         run_command(Command::new("sh").args(["-c", tar_script]).current_dir(&fixtures.0)).unwrap();
         for engine in ["rocksdb", "memory"] {
             let report = fixtures.run(&format!("metastoreutl inspect {engine}"));
@@ -35,6 +39,12 @@ async fn new_fixtures_can_be_written() {
             assert!(index("index") > index("appliedIndex") + 30, "too few entries to replay: {report}");
             assert_data_dir_opens(&fixtures, engine).await;
         }
+
+        let report = fixtures.run("metastoreutl inspect migrated");
+        let report: Value = serde_json::from_str(&report).unwrap();
+        assert_eq!(report["revision"], 2, "the migration is not replayed: {report}");
+        assert_migrated_data_dirs_open(&fixtures).await;
+
         if std::env::var_os("METASTORE_UPDATE_FIXTURES").is_some() {
             fs::copy(fixtures.path("fixtures.tar.gz"), FIXTURES).unwrap();
         }
@@ -74,6 +84,7 @@ impl Fixtures {
             let archiver = has_archive.then(|| self.start_archiver(&member, merge_interval));
             self.wait_for_archive(&member, has_archive).await;
             let revision = self.run_workload(&member, round);
+            self.let_a_lease_expire(&member).await;
             self.wait_for_archive(&member, has_archive).await;
             if has_archive && round == 2 {
                 self.wait_for_archived_users(&member).await;
@@ -144,6 +155,14 @@ impl Fixtures {
 
         let txn = "value(\"key#/kept\") = \"second\"\n\nput key#/txn/a 1\nput key#/txn/b 2\n\n\n";
         assert!(run_with_input("txn", txn).starts_with("SUCCESS"));
+        // The history index escapes zero bytes in keys.
+        for operation in [
+            r#"put "key#/zero\x00" first"#,
+            r#"put "key#/zero\x00" second"#,
+            r#"del "key#/zero\x00""#,
+        ] {
+            run_with_input("txn", &format!("\n{operation}\n\n\n"));
+        }
         run("user add user#:first");
         run_with_input("user passwd user# --interactive=false", "changed\n");
         let learner = second_word(run(
@@ -151,7 +170,8 @@ impl Fixtures {
         ));
 
         for line in [
-            format!("member remove {learner}").as_str(),
+            format!("member update {learner} --peer-urls=http://127.0.0.1:1#").as_str(),
+            &format!("member remove {learner}"),
             &format!("put key#/leased value --lease={lease}"),
             &format!("put key#/revoked value --lease={lease_to_revoke}"),
             &format!("lease revoke {lease_to_revoke}"),
@@ -159,7 +179,10 @@ impl Fixtures {
             "put key#/large small",
             &format!("put key#/{} first", "long".repeat(100)),
             &format!("put key#/{} second", "long".repeat(100)),
+            &format!("put key#/{} first", "gone".repeat(100)),
+            &format!("del key#/{}", "gone".repeat(100)),
             "put key#/kept third",
+            "put key#/kept --ignore-value",
             "put key#/gone again",
             "put key#/range/a 1",
             "put key#/range/b 2",
@@ -185,6 +208,113 @@ impl Fixtures {
             run("member add learner --learner --peer-urls=http://127.0.0.1:3");
         }
         revision
+    }
+
+    async fn let_a_lease_expire(&self, member: &Member) {
+        let granted = self.metastorectl(member, "lease grant 1");
+        let lease = granted.split_whitespace().nth(1).unwrap();
+        eventually("the lease expires", STEP_TIMEOUT, || async {
+            let leases = self.metastorectl(member, "lease list");
+            ensure(!leases.contains(lease), leases)
+        })
+        .await;
+    }
+
+    /// Writes the data directories of the [`MIGRATED_MEMBERS`]. They also have what the other
+    /// directories cannot have: an active alarm, and a change of the voters.
+    async fn write_migration(&self) {
+        let source = Member::start(Binary::MetaStore).await;
+        self.metastorectl(&source, "put key/copied first");
+        let builder = MemberBuilder::new(Binary::MetaStore).name("migrated");
+        let builder = builder.flag(format!("--mirror-endpoints={}", source.endpoint()));
+        let mut member = builder.flag("--bcrypt-cost=4").start().await;
+
+        let granted = self.metastorectl(&member, "lease grant 100000");
+        let lease = granted.split_whitespace().nth(1).unwrap();
+        for line in [
+            format!("put key/leased value --lease={lease}").as_str(),
+            "put key/copied second",
+            "put key/gone x",
+            "del key/gone",
+            "user add mirrored:secret",
+            "compaction 3",
+        ] {
+            self.metastorectl(&member, line);
+        }
+        self.retry(&member, "cutover --max-pause=30s").await;
+        self.metastorectl(&member, "put key/own value");
+        self.cancel_a_downgrade(&member).await;
+
+        let alarm = pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Activate as i32,
+            member_id: self.members(&member)["header"]["member_id"]
+                .as_u64()
+                .unwrap(),
+            alarm: pb::AlarmType::Nospace as i32,
+        };
+        member.client().maintenance.alarm(alarm).await.unwrap();
+
+        self.write_expected("migrated", &self.migrated_state(&member));
+        member.kill();
+        let mut copy = Command::new("cp");
+        run_command(
+            copy.arg("-R")
+                .arg(member.data_dir())
+                .arg(self.path("migrated")),
+        )
+        .unwrap();
+        self.write_joined_member(member).await;
+    }
+
+    async fn cancel_a_downgrade(&self, member: &Member) {
+        self.retry(member, "downgrade enable 3.6").await;
+        self.metastorectl(member, "downgrade cancel");
+    }
+
+    /// Adds a member to the cluster of the stopped member `first`, and then makes the new member
+    /// the only one.
+    async fn write_joined_member(&self, mut first: Member) {
+        first.add_flag("--snapshot-count=1");
+        first.add_flag("--snapshot-catchup-entries=1");
+        first.restart().await;
+        eventually("there is a Raft snapshot", STEP_TIMEOUT, || async {
+            self.metastorectl(&first, "del key/absent");
+            let snapshots = first.metric("metastore_snapshots_built_total");
+            ensure(snapshots > 1.0, snapshots)
+        })
+        .await;
+
+        let builder = self.migrated_builder("joined");
+        let add = format!(
+            "member add joined --learner --peer-urls={}",
+            builder.peer_url()
+        );
+        let added = self.metastorectl(&first, &add);
+        let id = added.split_whitespace().nth(1).unwrap();
+        let members = [first.builder(), &builder].map(MemberBuilder::initial_cluster_entry);
+        let mut member = builder.joining(members.into()).start().await;
+        self.retry(&first, &format!("member promote {id}")).await;
+        member.wait_until_serving().await;
+        assert!(
+            self.path("joined/member/store/CURRENT").exists(),
+            "the member has not installed a snapshot"
+        );
+
+        first.kill();
+        member.kill();
+        member.add_flag("--force-new-cluster");
+        member.restart().await;
+        self.write_expected("joined", &self.migrated_state(&member));
+        member.kill();
+    }
+
+    /// Runs a command of metastorectl until it succeeds.
+    async fn retry(&self, member: &Member, arguments: &str) {
+        let line = format!("metastorectl --endpoints={} {arguments}", member.endpoint());
+        eventually(arguments, STEP_TIMEOUT, || async {
+            run_command(&mut self.command(&line))
+        })
+        .await;
     }
 
     /// Users and roles are only in the snapshots, which follow an auth change after a while.

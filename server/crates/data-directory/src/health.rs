@@ -645,6 +645,34 @@ impl StorageHealth for Health {
 mod tests {
     use super::*;
 
+    /// The format fixtures come from healthy members with small stores, so they lack most of these
+    /// fields. Later releases must be able to read this text, so do not change it.
+    #[test]
+    fn a_health_file_of_the_first_release_is_read_completely() {
+        let text = r#"{
+            "peers": [{"id": 2, "name": "b", "peer_urls": ["http://b:2380"], "is_learner": false}],
+            "has_dedicated_wal_dir": true,
+            "corruption": {
+                "part": "store", "reason": "a checksum", "state": {"suspect": 1}, "number": 3,
+                "restart": "for_repair", "has_failed_after_restart": true
+            },
+            "repair": {
+                "part": "log", "reason": "a record", "step": "await_confirmation",
+                "vote": [8, 1], "acknowledged": [4, 90]
+            },
+            "recent_repairs": [1800000100],
+            "totals": {
+                "detections": 3, "repairs": 2, "scrubbed_at": 1800000050, "created_at": 1800000000
+            },
+            "self_check": {"finished_at": 1800000060, "delay_seconds": 1500}
+        }"#;
+
+        let record: HealthRecord = serde_json::from_str(text).expect("a valid record");
+        let written = serde_json::to_value(record).expect("a record can be written");
+        let expected: serde_json::Value = serde_json::from_str(text).expect("valid JSON");
+        assert_eq!(written, expected);
+    }
+
     /// The operator depends on these codes, and on nothing else in the message.
     #[test]
     fn each_problem_ends_with_its_stable_code() {
