@@ -46,7 +46,7 @@ impl EffectiveSpec {
             None => !spec_context.claims.is_empty(),
         };
 
-        let last_good = persisted.and_then(PersistedState::parse_good_spec);
+        let last_good = persisted.and_then(good_spec);
         let good_mode = last_good.as_ref().map(|last_good| last_good.tls.peer.mode);
         let had_peer_tls = spec_context
             .claims
@@ -130,7 +130,7 @@ impl EffectiveSpec {
         now: Timestamp,
     ) -> Option<((String, String), Self)> {
         let persisted = spec_context.persisted.as_ref()?;
-        let rollback_spec = persisted.parse_good_spec()?;
+        let rollback_spec = good_spec(persisted)?;
 
         let is_operator_change = persisted.good_spec.as_ref() == Some(&observed.serialized_spec);
         // Do not retry a failed template during a restore, because it could take down the cluster's
@@ -214,6 +214,10 @@ fn shrinking_error(
 
 fn fits_in(quantity: &QuantityText, bytes: u64) -> bool {
     quantity.units().is_some_and(|units| units <= bytes)
+}
+
+pub(crate) fn good_spec(persisted: &PersistedState) -> Option<ClusterSpec> {
+    serde_json::from_str(persisted.good_spec.as_ref()?).ok()
 }
 
 fn oldest_version(image_tags: &[String]) -> Option<String> {

@@ -12,10 +12,9 @@ use metastore_operator_api::{MemberReason, MemberState};
 use crate::availability::AvailabilityChange;
 use crate::classify::{is_serving, list_entry_of, voters};
 use crate::damage::{FAILING_STATES, StorageDamage, damage};
+use crate::effective_spec::good_spec;
 use crate::member_facts::{entered_state_at, is_outdated, is_pod_current};
-use crate::observation::{
-    AlarmKind, ListedMember, MemberObservation, Observation, PersistedState, PodObservation,
-};
+use crate::observation::{AlarmKind, ListedMember, MemberObservation, Observation, PodObservation};
 use crate::quorum::stop_keeps_quorum;
 use crate::timeouts::{KUBELET_TIMEOUT, POD_SETUP_TIMEOUT, Timeouts, has_elapsed};
 use crate::waiting::WaitingReason;
@@ -241,8 +240,7 @@ impl Assessor<'_> {
     /// Whether the cluster has fewer voters than with the last good spec. Otherwise a learner is
     /// not a replacement, but comes from a scale-out or a relocation.
     fn has_lost_a_voter(&self) -> bool {
-        let persisted = self.observed.persisted.as_ref();
-        let good = persisted.and_then(PersistedState::parse_good_spec);
+        let good = self.observed.persisted.as_ref().and_then(good_spec);
         let replicas = good.and_then(|spec| usize::try_from(spec.replicas).ok());
         replicas.is_some_and(|replicas| voters(self.observed).len() < replicas)
     }

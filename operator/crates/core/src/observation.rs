@@ -251,13 +251,6 @@ pub struct PersistedState {
     pub managed_users: ManagedUsers,
 }
 
-impl PersistedState {
-    /// Returns the last known good spec, if there is one.
-    pub(crate) fn parse_good_spec(&self) -> Option<ClusterSpec> {
-        serde_json::from_str(self.good_spec.as_ref()?).ok()
-    }
-}
-
 impl BadTemplate {
     /// Whether this is the currently desired template.
     pub fn matches_desired(&self, observed: &Observation) -> bool {

@@ -173,7 +173,10 @@ fn version_change_error(spec: &ClusterSpec, observed: &Observation) -> Option<St
         return None;
     }
 
-    let running = running_version(observed)?;
+    // Members report the etcd API version, so the MetaStore version comes from the image tags.
+    let tags = observed.members.iter();
+    let tags = tags.filter_map(|member| member.pod.as_ref()?.image_tag.as_deref());
+    let running = tags.filter_map(Version::parse).min()?;
     let desired = spec.version.as_deref().and_then(Version::parse)?;
     if is_version_change_allowed(running, desired, spec.upgrade.allow_downgrade) {
         return None;
@@ -185,23 +188,4 @@ fn version_change_error(spec: &ClusterSpec, observed: &Observation) -> Option<St
         "is not supported: an upgrade must stay on the same minor version or move to the next one"
     };
     Some(format!("members run {running}, and {desired} {problem}"))
-}
-
-/// Returns the oldest version that a member runs or, while there is no Pod, the version with which
-/// the members last served. `None` if it is unknown, as for an image that is pinned by digest.
-fn running_version(observed: &Observation) -> Option<Version> {
-    // Members report the etcd API version, so the MetaStore version comes from the image tags.
-    let pods = || observed.members.iter().filter_map(|it| it.pod.as_ref());
-    if pods().next().is_some() {
-        let tags = pods().filter_map(|pod| pod.image_tag.as_deref());
-        return tags.filter_map(Version::parse).min();
-    }
-
-    // Ignore the spec of an earlier MetaStoreCluster of the same name. A rejection would roll all
-    // settings back to that spec.
-    let persisted = observed.persisted.as_ref();
-    let persisted = persisted.filter(|it| it.good_spec_uid == observed.uid)?;
-    let good = persisted.parse_good_spec();
-    let good = good.filter(|good| good.image.digest.is_empty())?;
-    Version::parse(good.version.as_deref()?)
 }

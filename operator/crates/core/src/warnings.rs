@@ -9,6 +9,7 @@ use metastore_operator_api::{ClusterStatus, JobPhase, MemberState, names};
 
 use crate::action::{Action, TaskStep};
 use crate::classify::{observed_member, voters};
+use crate::effective_spec::good_spec;
 use crate::queries::{failure_reason, should_delete_claims};
 use crate::step::{Context, Warning};
 use crate::topology::is_volume_stranded;
@@ -135,7 +136,7 @@ fn failed_member(context: &Context<'_>, id: u64) -> Option<String> {
 /// If they have never used the CA, it is only missing because TLS is being enabled.
 fn lost_ca(context: &Context<'_>) -> Option<String> {
     let observed = context.observed;
-    let tls = context.persisted.parse_good_spec()?.tls;
+    let tls = good_spec(context.persisted)?.tls;
     let issuer = tls.issuer.unwrap_or_default();
     let signs_clients = tls.client.mode.is_encrypted() && issuer.operator_ca.is_some();
     let signs_peers = tls.peer.mode.is_encrypted() && issuer.secrets.is_none();

@@ -236,39 +236,3 @@ fn members_accept_plaintext_and_tls_after_the_identity_config_map_is_lost() {
     };
     assert_eq!(mode(&volumes_only), TlsMode::Preferred);
 }
-
-/// A hibernated cluster has no Pods whose image tags would show its version.
-#[test]
-fn version_change_is_checked_while_no_member_has_a_pod() {
-    let rolled_back_version = |version: &str, good_digest: &str| {
-        let (mut spec, mut observed) = healthy_cluster(3);
-        spec.version = Some(version.into());
-        for member in &mut observed.members {
-            member.pod = None;
-            member.probe = Probe::Skipped;
-        }
-
-        let mut good = spec.clone();
-        good.version = Some("0.2.1".into());
-        good.image.digest = good_digest.into();
-        observed.persisted.as_mut().unwrap().good_spec = serde_json::to_string(&good).ok();
-
-        let context = SpecContext {
-            persisted: observed.persisted.clone(),
-            ..SpecContext::default()
-        };
-        let effective = EffectiveSpec::new(&spec, &context);
-        let ((reason, _), rolled_back) = effective.roll_back(&observed, &context, now())?;
-        assert_eq!(reason, "UnsupportedVersionChange");
-        rolled_back.spec.version
-    };
-
-    for version in ["0.4.0", "0.2.0", "0.1.0"] {
-        let kept = rolled_back_version(version, "");
-        assert_eq!(kept.as_deref(), Some("0.2.1"), "{version}");
-    }
-    assert_eq!(rolled_back_version("0.3.0", ""), None);
-
-    // The `version` of an image that is pinned by digest says nothing about what the members ran.
-    assert_eq!(rolled_back_version("0.4.0", "sha256:0"), None);
-}
