@@ -86,7 +86,7 @@ podAnnotations: {}
 podLabels: {}
 # Additional labels of the chart's objects.
 commonLabels: {}
-# Additional annotations of the chart's objects.
+# Additional annotations of the chart's objects, except the CRDs, which have `crds.annotations`.
 commonAnnotations: {}
 # Replaces the chart's name in the names of its objects.
 nameOverride: ""

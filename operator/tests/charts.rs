@@ -438,7 +438,7 @@ fn crds_are_installed_and_kept_unless_turned_off() {
 
 #[test]
 #[ignore = "needs external tools"]
-fn common_annotations_reach_every_object_of_the_operator_chart() {
+fn common_annotations_reach_every_object_but_the_crds() {
     let Some(helm) = Helm::find() else {
         return;
     };
@@ -458,7 +458,9 @@ fn common_annotations_reach_every_object_of_the_operator_chart() {
             let kind = object["kind"].as_str().unwrap();
             let has_own = ["CustomResourceDefinition", "ServiceAccount"].contains(&kind);
             let annotations = &object["metadata"]["annotations"];
-            assert_eq!(annotations["team"], "a", "{kind}");
+            // A hook annotation would make Helm or Argo CD delete the CRDs, and so all clusters.
+            let is_crd = kind == "CustomResourceDefinition";
+            assert_eq!(annotations["team"] == "a", !is_crd, "{kind}");
             assert_eq!(annotations["scope"] == "own", has_own, "{kind}");
         }
     }

@@ -1,6 +1,6 @@
 {{- /* These are templates, because Helm never upgrades the files in a chart's crds/ directory. */}}
 {{- if .Values.crds.enabled }}
-{{- $annotations := mustMergeOverwrite (dict) (.Values.commonAnnotations | default dict) .Values.crds.annotations }}
+{{- $annotations := deepCopy .Values.crds.annotations }}
 {{- if .Values.crds.keep }}
 {{- $_ := set $annotations "helm.sh/resource-policy" "keep" }}
 {{- end }}
