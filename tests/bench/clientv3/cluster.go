@@ -170,6 +170,11 @@ func (c *cluster) start(m *member, state string) {
 	output := must(os.OpenFile(c.dataDir(m)+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644))
 	defer output.Close()
 	command := exec.Command(args[0], args[1:]...)
+	if c.server.name == "etcd" && *memoryLimit > 0 {
+		// Go's garbage collector does not know the cgroup's limit, so an experienced operator tells
+		// it. The remaining tenth is for memory that Go does not manage, such as socket buffers.
+		command.Env = append(os.Environ(), fmt.Sprintf("GOMEMLIMIT=%dMiB", *memoryLimit*9/10))
+	}
 	command.Stdout, command.Stderr = output, output
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if c.server.separateGIDs {

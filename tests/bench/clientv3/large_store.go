@@ -540,9 +540,8 @@ func (l *largeStore) restartEtcd(limit int) {
 	measure("restart without a memory limit", restart)
 	check(context.Cause(l.ctx))
 
-	// An experienced operator would tell Go's garbage collector about the limit.
 	l.stop(m, syscall.SIGKILL)
-	*memoryLimit, m.wrapper = limit, []string{"env", fmt.Sprintf("GOMEMLIMIT=%dMiB", limit*9/10)}
+	*memoryLimit = limit
 	failed = false
 	measure(fmt.Sprintf("restart in %d MiB", limit), restart)
 }

@@ -20,7 +20,7 @@ var (
 	metastoreFlags  = flag.String("metastore-flags", "", "extra flags for MetaStore, separated by spaces")
 	dataRoot        = flag.String("data", os.TempDir(), "parent of the data directories, on the disk to measure")
 	memberCount     = flag.Int("members", 1, "number of members per cluster")
-	memoryLimit     = flag.Int("memory-limit", 0, "cgroup memory limit of each member in MiB (requires root); 0 is unlimited")
+	memoryLimit     = flag.Int("memory-limit", 0, "cgroup memory limit of each member in MiB (requires root); etcd also gets 90 % of it as GOMEMLIMIT; 0 is unlimited")
 
 	cpuLimit  = flag.Float64("cpu-limit", 0, "cgroup CPU limit of each member in cores (requires root); 0 is unlimited")
 	diskLimit = flag.Int("disk-limit", 0, "cgroup limit of each member's reads, and of its writes, in MB/s (requires root); 0 is unlimited")
