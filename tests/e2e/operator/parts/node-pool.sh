@@ -94,3 +94,43 @@ move_single_member() {
     kubectl uncordon "$node"
 }
 step "a single-member cluster moves off its local volume before a drain completes" move_single_member
+
+# --- With volumes that can move, a member returns within seconds, while its old address is still in
+# the DNS cache. The operator guide has an overlay that keeps the quorum in that case.
+
+# shellcheck source=tests/e2e/pages.sh
+source "$here/../pages.sh"
+
+create_cluster_with_delayed_readiness() {
+    kubectl apply -f - <<YAML
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreCluster
+metadata: {name: quick}
+$(page_block guides/operator-guide.md initialDelaySeconds)
+  replicas: 3
+  storage: {size: 1Gi}
+YAML
+    eventually "the cluster serves" has_converged quick 3
+}
+step "three members serve with the guide's delayed readiness" create_cluster_with_delayed_readiness
+
+# evict POD: fails while the PodDisruptionBudget forbids it.
+evict() {
+    echo "{\"apiVersion\": \"policy/v1\", \"kind\": \"Eviction\", \"metadata\": {\"name\": \"$1\"}}" |
+        kubectl create --raw "/api/v1/namespaces/default/pods/$1/eviction" -f -
+}
+evict_followers_and_then_leader() {
+    local leader member before
+    leader=$(leader quick)
+    for member in $(members quick); do
+        [ "$member" = "$leader" ] || eventually "$member is evicted" evict "$member-0"
+    done
+    before=$(incarnation "$leader-0")
+    eventually "the leader is evicted" evict "$leader-0"
+
+    # The write must not wait for the DNS cache.
+    eventually "the leader has stopped" output_is_not "$before" incarnation "$leader-0"
+    in_shell quick metastorectl put after-evictions 1 --command-timeout=5s
+    eventually "the cluster has recovered" has_converged quick 3
+}
+step "evictions in quick succession keep the quorum" evict_followers_and_then_leader
