@@ -101,12 +101,14 @@ step "a single-member cluster moves off its local volume before a drain complete
 # shellcheck source=tests/e2e/pages.sh
 source "$here/../pages.sh"
 
+# The guide's block ends within `pods`. The namespace's quota requires resource limits.
 create_cluster_with_delayed_readiness() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata: {name: quick}
 $(page_block guides/operator-guide.md initialDelaySeconds)
+    resources: $resources
   replicas: 3
   storage: {size: 1Gi}
 YAML
@@ -130,7 +132,7 @@ evict_followers_and_then_leader() {
 
     # The write must not wait for the DNS cache.
     eventually "the leader has stopped" output_is_not "$before" incarnation "$leader-0"
-    in_shell quick metastorectl put after-evictions 1 --command-timeout=5s
+    in_shell quick env ETCDCTL_COMMAND_TIMEOUT=5s metastorectl put after-evictions 1
     eventually "the cluster has recovered" has_converged quick 3
 }
 step "evictions in quick succession keep the quorum" evict_followers_and_then_leader
