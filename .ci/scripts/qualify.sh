@@ -89,11 +89,11 @@ use_dist() {
 }
 
 # The operator's suite also expects this tool of the tests in BIN_DIR.
-add_check_history() (
-    source .ci/scripts/environment.sh
-    cargo build --workspace --bin check-history
-    cp "$target/debug/check-history" "$BIN_DIR"
-)
+add_check_history() {
+    local built
+    built=$(PROFILE=dev .ci/scripts/binaries.sh)
+    cp "$built/check-history" "$BIN_DIR"
+}
 
 # replace_section FILE NAME: replaces what is between the markers of NAME with the standard input.
 replace_section() {
