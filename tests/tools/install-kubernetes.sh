@@ -13,6 +13,8 @@ set -euo pipefail
 
 readonly PREBUILT_KUBERNETES=1.34.3 PREBUILT_HELM=4.2.0 PREBUILT_COREDNS=1.8.4
 readonly KUBERNETES=1.37.2 HELM=4.3.1 COREDNS=1.15.0 CONTAINERD=2.4.2
+# The plugins that the tests use, in the order in which they see a request.
+readonly COREDNS_PLUGINS=(bind errors cache kubernetes etcd)
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/common.sh"
@@ -22,7 +24,7 @@ origin=${KUBERNETES_FROM:-$([ -n "$conda" ] && echo conda-forge || echo source)}
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore
 case $origin in
 conda-forge) cache+=/kubernetes-$PREBUILT_KUBERNETES-$PREBUILT_HELM-$PREBUILT_COREDNS ;;
-source) cache+=/kubernetes-$KUBERNETES-$HELM-$COREDNS-$CONTAINERD ;;
+source) cache+=/kubernetes-$KUBERNETES-$HELM-$COREDNS$(printf '+%s' "${COREDNS_PLUGINS[@]}")-$CONTAINERD ;;
 *) die "KUBERNETES_FROM is '$origin': set it to conda-forge or source" ;;
 esac
 bin=$cache/bin
@@ -113,20 +115,17 @@ build_containerd() {
 build_coredns() {
   new_module
   mkdir coredns
-  cat >coredns/main.go <<'GO'
+  cat >coredns/main.go <<GO
 package main
 
 import (
 	"github.com/coredns/coredns/core/dnsserver"
 	"github.com/coredns/coredns/coremain"
-	_ "github.com/coredns/coredns/plugin/bind"
-	_ "github.com/coredns/coredns/plugin/errors"
-	_ "github.com/coredns/coredns/plugin/etcd"
-	_ "github.com/coredns/coredns/plugin/kubernetes"
+$(printf '\t_ "github.com/coredns/coredns/plugin/%s"\n' "${COREDNS_PLUGINS[@]}")
 )
 
 func main() {
-	dnsserver.Directives = []string{"bind", "errors", "kubernetes", "etcd"}
+	dnsserver.Directives = []string{$(printf '"%s", ' "${COREDNS_PLUGINS[@]}")}
 	coremain.Run()
 }
 GO
