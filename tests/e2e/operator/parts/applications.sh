@@ -3,6 +3,9 @@
 # migration. The namespace also denies all egress. The manifests assume IPv4.
 # shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
+# shellcheck source=tests/e2e/pages.sh
+source "$here/../pages.sh"
+
 examples=$root/examples/kubernetes
 tenants=(tenant-a tenant-b)
 applications=(patroni coredns "${tenants[@]}")
@@ -216,8 +219,7 @@ step "the cluster mirrors etcd" start_mirror
 
 move_clients() {
     run_task redirect 'redirectService: {service: etcd}'
-    kubectl rollout restart statefulset/etcd
-    kubectl rollout status statefulset/etcd --timeout="${timeout_seconds}s"
+    follow block guides/live-migration.md 'for pod in etcd-0'
     eventually "the cutover checks pass" in_shell secure metastorectl cutover --dry-run
     keep_working patroni
 }
