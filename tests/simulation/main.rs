@@ -1422,6 +1422,71 @@ fn member_that_cannot_be_dialed(seed: u64) -> Result<String, String> {
     simulation.run()
 }
 
+/// A follower's log ends with the removal of another member, which is never committed. That member
+/// then becomes the leader, and cannot dial the follower. The follower must still connect to it.
+fn leader_whose_removal_was_not_committed(seed: u64) -> Result<String, String> {
+    let plan = SimulationPlan {
+        initial_members: 5,
+        ..IDEAL
+    };
+    let mut simulation = Simulation::new(seed, plan);
+    simulation.step_for(SETTLING_TICKS)?;
+    let old_leader = simulation.wait_for_leader()?;
+    let others: Vec<u64> = (1..=5).filter(|id| *id != old_leader).collect();
+    let follower = others[0];
+    let new_leader = others[1];
+
+    // The leader needs a quorum to append the removal. Slow links leave the time to cut it off
+    // afterwards, so that only the follower receives the entry.
+    simulation.network.slow_down(old_leader, 20);
+    drop(simulation.spawn_on(old_leader, move |member| {
+        Box::pin(async move {
+            member
+                .change_members(MemberChange::Remove(new_leader))
+                .await
+        })
+    }));
+    let wait_for_removal = |simulation: &mut Simulation, id: u64| {
+        let removal = simulation.spawn_on(id, move |member| {
+            Box::pin(async move {
+                let consensus = &member.replication.consensus;
+                while consensus.status().voters.contains(&MemberId(new_leader)) {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            })
+        });
+        simulation.wait_for(removal)
+    };
+    wait_for_removal(&mut simulation, old_leader)?;
+    for other in &others[1..] {
+        simulation.network.partition(old_leader, *other);
+    }
+    wait_for_removal(&mut simulation, follower)?;
+    simulation.step_for(20)?;
+    simulation.network.slow_down(old_leader, 0);
+
+    for id in [old_leader, follower] {
+        let member = simulation.members.get_mut(&id).unwrap();
+        member.crash(Crash::Killed);
+    }
+    simulation.wait_for_leader()?;
+    simulation.transfer_leadership(new_leader);
+    simulation.step_for(TRANSFER_RECOVERY_TICKS)?;
+    if simulation.wait_for_leader()? != new_leader {
+        return Err(format!("member {new_leader} did not become the leader"));
+    }
+
+    simulation
+        .network
+        .block_dials(new_leader, follower, DialFailure::Refused);
+    simulation.handle_event(Event::Start { member: follower });
+    simulation.step_until("the follower runs", |sim| sim.running().contains(&follower))?;
+    simulation.write_via_each(&[follower])?;
+
+    simulation.handle_event(Event::Start { member: old_leader });
+    simulation.run()
+}
+
 /// Runs the seeds. On failure, panics with the command that replays the first failing one.
 fn check(seeds: impl IntoIterator<Item = u64, IntoIter: Send>, scenario: Scenario) {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
@@ -1559,6 +1624,15 @@ fn a_value_that_looks_like_records_stops_no_member() {
 #[ignore = "slow"]
 fn a_member_that_cannot_be_dialed_gets_a_snapshot_and_leads() {
     check([metastore_tests::seed()], member_that_cannot_be_dialed);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_uncommitted_removal_does_not_cut_a_follower_off_from_its_leader() {
+    check(
+        [metastore_tests::seed()],
+        leader_whose_removal_was_not_committed,
+    );
 }
 
 #[test]

@@ -222,6 +222,12 @@ impl Leadership {
         self.server.borrow_watched().membership_config.clone()
     }
 
+    /// The latest membership that this member knows to be committed.
+    pub(crate) fn committed_membership(&self) -> Arc<StoredMembership> {
+        let server = self.server.borrow_watched();
+        server.committed_membership_config.clone()
+    }
+
     pub(crate) fn last_log(&self) -> Option<LogPosition> {
         self.data.borrow_watched().last_log.map(position)
     }

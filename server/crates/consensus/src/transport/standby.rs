@@ -54,6 +54,13 @@ fn current_peers(server: &PeerServer, leadership: &Leadership) -> BTreeSet<u64> 
         let seeds = server.dialer.resolver.seeds().into_iter();
         members.extend(seeds.map(|seed| seed.0).filter(|id| *id != this_member));
     }
+
+    // A removal that is not committed may still be overwritten, even by the member that it names,
+    // if that member becomes the leader.
+    let committed = leadership.committed_membership();
+    let committed_members = committed.nodes().map(|(id, _)| *id);
+    members.extend(committed_members.filter(|id| *id != this_member));
+
     members
 }
 
