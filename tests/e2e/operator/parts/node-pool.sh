@@ -56,12 +56,24 @@ YAML
 step "three members serve from local volumes" create_pool
 step "clients write and read" start_clients pool-clients https://pool:2379
 
+members_on_node() {
+    kubectl get pods -l metastore.io/cluster=pool,metastore.io/member --field-selector "spec.nodeName=$1" \
+        -o jsonpath='{.items[*].metadata.labels.metastore\.io/member}'
+}
 # The node is away until the operator has given up its members, as if that took five minutes.
 upgrade_node() {
-    local lost member
-    lost=$(kubectl get pods -l metastore.io/cluster=pool,metastore.io/member --field-selector "spec.nodeName=$1" \
-        -o jsonpath='{.items[*].metadata.labels.metastore\.io/member}')
-    drain_members pool "$1"
+    local lost='' remaining member
+    kubectl cordon "$1"
+
+    # A drain lists the Pods only once, so it misses a member that the scheduler is just placing on
+    # the node. That is likely here, because the operator is replacing the previous node's member.
+    remaining=$(members_on_node "$1")
+    while [ -n "$remaining" ]; do
+        lost+=" $remaining"
+        drain_members pool "$1"
+        remaining=$(members_on_node "$1")
+    done
+
     destroy_disk "$1"
     for member in $lost; do eventually "$member is removed" is_removed pool "$member"; done
 
