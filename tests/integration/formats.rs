@@ -86,10 +86,10 @@ impl Fixtures {
 
     async fn restore(&self, file: &str) -> Member {
         self.run(&format!(
-            "metastoreutl snapshot restore {file} --data-dir=restored"
+            "metastoreutl snapshot restore {file} --data-dir={file}.restored"
         ));
         MemberBuilder::new(Binary::MetaStore)
-            .data_dir(&self.path("restored"))
+            .data_dir(&self.path(&format!("{file}.restored")))
             .start()
             .await
     }
@@ -211,6 +211,28 @@ async fn assert_migrated_data_dirs_open(fixtures: &Fixtures) {
     }
 }
 
+async fn assert_snapshot_file_restores(fixtures: &Fixtures) {
+    let member = fixtures.restore("snapshot.db").await;
+    assert_eq!(fixtures.data(&member), fixtures.expected("rocksdb")["data"]);
+}
+
+async fn assert_archive_restores(fixtures: &Fixtures) {
+    fixtures.run(&format!(
+        "metastore-history status --verify {ARCHIVE_FLAGS}"
+    ));
+    assert_eq!(fixtures.archived_changes(), fixtures.expected("history"));
+
+    let expected = &fixtures.expected("rocksdb")["data"];
+    let compact_revision = &expected["hash"][0]["HashKV"]["compact_revision"];
+    fixtures.run(&format!(
+        "metastore-history export {ARCHIVE_FLAGS} --compact-revision={compact_revision} a.db"
+    ));
+    let actual = fixtures.data(&fixtures.restore("a.db").await);
+    for part in ["keys", "oldest keys", "hash", "leases"] {
+        assert_eq!(actual[part], expected[part], "{part}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_rocksdb_data_directory_opens() {
     with_test_timeout(
@@ -240,11 +262,10 @@ async fn old_data_directories_of_a_live_migration_open() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_snapshot_file_restores() {
-    with_test_timeout(TEST_TIMEOUT, async {
-        let fixtures = Fixtures::unpack();
-        let member = fixtures.restore("snapshot.db").await;
-        assert_eq!(fixtures.data(&member), fixtures.expected("rocksdb")["data"]);
-    })
+    with_test_timeout(
+        TEST_TIMEOUT,
+        assert_snapshot_file_restores(&Fixtures::unpack()),
+    )
     .await;
 }
 
@@ -252,21 +273,5 @@ async fn an_old_snapshot_file_restores() {
 /// snapshots.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_encrypted_archive_restores() {
-    with_test_timeout(TEST_TIMEOUT, async {
-        let fixtures = Fixtures::unpack();
-        fixtures.run(&format!(
-            "metastore-history status --verify {ARCHIVE_FLAGS}"
-        ));
-        assert_eq!(fixtures.archived_changes(), fixtures.expected("history"));
-        let expected = &fixtures.expected("rocksdb")["data"];
-        let compact_revision = &expected["hash"][0]["HashKV"]["compact_revision"];
-        fixtures.run(&format!(
-            "metastore-history export {ARCHIVE_FLAGS} --compact-revision={compact_revision} a.db"
-        ));
-        let actual = fixtures.data(&fixtures.restore("a.db").await);
-        for part in ["keys", "oldest keys", "hash", "leases"] {
-            assert_eq!(actual[part], expected[part], "{part}");
-        }
-    })
-    .await;
+    with_test_timeout(TEST_TIMEOUT, assert_archive_restores(&Fixtures::unpack())).await;
 }

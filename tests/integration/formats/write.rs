@@ -44,6 +44,8 @@ async fn new_fixtures_can_be_written() {
         let report: Value = serde_json::from_str(&report).unwrap();
         assert_eq!(report["revision"], 2, "the migration is not replayed: {report}");
         assert_migrated_data_dirs_open(&fixtures).await;
+        assert_snapshot_file_restores(&fixtures).await;
+        assert_archive_restores(&fixtures).await;
 
         if std::env::var_os("METASTORE_UPDATE_FIXTURES").is_some() {
             fs::copy(fixtures.path("fixtures.tar.gz"), FIXTURES).unwrap();
@@ -83,8 +85,10 @@ impl Fixtures {
             let merge_interval = if round == 1 { "1s" } else { "1h" };
             let archiver = has_archive.then(|| self.start_archiver(&member, merge_interval));
             self.wait_for_archive(&member, has_archive).await;
-            let revision = self.run_workload(&member, round);
+            // The expiry of a lease without keys has no revision, so the archive learns of it only
+            // from a later snapshot. The workload's auth changes cause that snapshot.
             self.let_a_lease_expire(&member).await;
+            let revision = self.run_workload(&member, round);
             self.wait_for_archive(&member, has_archive).await;
             if has_archive && round == 2 {
                 self.wait_for_archived_users(&member).await;
