@@ -176,6 +176,39 @@ async fn an_etcd_restore_over_the_old_directory_is_rejected() {
     .await;
 }
 
+/// Regression test: the errors used to leave open which log is the old one, and then reported
+/// corruption although the restored log was intact.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_errors_after_a_restore_without_the_wal_directory_lead_to_the_restored_data() {
+    with_test_timeout(async {
+        let dir = TestDir::new();
+        let file = dir.path("s.db");
+        let wal_directory = dir.path("wal");
+        let builder = MemberBuilder::new(Binary::MetaStore)
+            .flag(format!("--wal-dir={}", to_str(&wal_directory)));
+        let member = member_and_snapshot(builder.clone(), &file).await;
+        let data_dir = member.data_dir();
+        fs::remove_dir_all(data_dir).unwrap();
+        restore(&metastoreutl(), &file, &builder, data_dir, &[]);
+
+        let advice = format!("{} holds the log from before", to_str(&wal_directory));
+        assert_start_fails(&builder, &["two logs", &advice]).await;
+        fs::rename(&wal_directory, dir.path("old-wal")).unwrap();
+
+        let restored_log = data_dir.join("member/raft");
+        let advice = format!("move the files of {} into", to_str(&restored_log));
+        assert_start_fails(&builder, &[&advice]).await;
+        fs::create_dir_all(&wal_directory).unwrap();
+        for entry in fs::read_dir(&restored_log).unwrap() {
+            let entry = entry.unwrap();
+            fs::rename(entry.path(), wal_directory.join(entry.file_name())).unwrap();
+        }
+
+        assert_eq!(value_after_start(&builder).await, "old");
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_data_directory_copied_over_another_is_rejected() {
     with_test_timeout(async {

@@ -48,7 +48,8 @@ pub fn contains_log(directory: &Path) -> bool {
     has_segments(&RealDisk, directory).unwrap_or(false)
 }
 
-/// Rejects a directory with files from two stores. `wal_directory` is `--wal-dir`.
+/// Rejects a directory with files from two stores, or with a Raft log outside of `wal_directory`,
+/// which is `--wal-dir`.
 ///
 /// # Errors
 /// An I/O error if the files conflict or cannot be listed. Show it to the administrator, and do not
@@ -65,16 +66,36 @@ pub fn check_single_store(member_directory: &Path, wal_directory: Option<&Path>)
             last.display()
         )));
     }
+
+    wal_directory.map_or(Ok(()), |directory| {
+        check_log_location(member_directory, directory)
+    })
+}
+
+/// Rejects a Raft log inside the data directory of a member that has a separate `--wal-dir`.
+///
+/// This is what a restore or a migration without `--wal-dir` leaves behind. Any log in the WAL
+/// directory is then the one from before the restore. The advice must say so, because replaying
+/// that log would apply the discarded writes to the restored store.
+fn check_log_location(member_directory: &Path, wal_directory: &Path) -> io::Result<()> {
     let default_log = member_directory.join(LOG_DIRECTORY);
-    match wal_directory.filter(|directory| contains_log(directory) && contains_log(&default_log)) {
-        Some(other) if fs::canonicalize(other)? != fs::canonicalize(&default_log)? => {
-            Err(io::Error::other(format!(
-                "there are two logs, {} and {}: move away the one that does not belong to this store. A restore needs the \
-                 same --wal-dir as the member",
-                default_log.display(),
-                other.display()
-            )))
-        }
-        _ => Ok(()),
+    if !contains_log(&default_log) {
+        return Ok(());
     }
+
+    let (inside, outside) = (default_log.display(), wal_directory.display());
+    if !contains_log(wal_directory) {
+        return Err(io::Error::other(format!(
+            "the Raft log is in {inside}, but --wal-dir is {outside}: move the files of {inside} \
+             into {outside}, or leave out --wal-dir"
+        )));
+    }
+    if fs::canonicalize(wal_directory)? != fs::canonicalize(&default_log)? {
+        return Err(io::Error::other(format!(
+            "there are two logs, {inside} and {outside}, and only one belongs to this store. If \
+             the data directory was restored without --wal-dir, {outside} holds the log from \
+             before the restore: move its files away, and then move the files of {inside} into it"
+        )));
+    }
+    Ok(())
 }
