@@ -84,9 +84,14 @@ pub(super) fn find_problems(path: &Path) -> Result<Vec<String>, Failure> {
 fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
     match digest::check(path)? {
         DigestCheck::Match => findings.summary.push("digest: ok".to_owned()),
-        DigestCheck::Absent => findings
-            .summary
-            .push("digest: none (a database, not a snapshot)".to_owned()),
+        DigestCheck::Absent if digest::is_truncated(path.metadata()?.len()) => {
+            findings.problem("the file does not end with a whole SHA-256 digest".to_owned())
+        }
+        DigestCheck::Absent => findings.summary.push(
+            "digest: none (a database, not a snapshot), so damaged values cannot be detected, and \
+             a restore needs --skip-hash-check"
+                .to_owned(),
+        ),
         DigestCheck::Mismatch { .. } => {
             findings.problem("the SHA-256 digest does not match".to_owned())
         }

@@ -216,7 +216,20 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
             assert!(output.stderr.contains(expected), "{}", output.stderr);
         }
 
-        // A member also refuses to start on such a database, and leaves it unchanged.
+        // `verify` accepts a database without a digest, but not a part of a digest.
+        for (missing_bytes, is_accepted, expected) in [
+            (10, false, "does not end with a whole SHA-256 digest"),
+            (32, true, "damaged values cannot be detected"),
+        ] {
+            let bytes = &intact_bytes[..intact_bytes.len() - missing_bytes];
+            std::fs::write(&damaged_file, bytes).unwrap();
+            let output = try_run(&metastoreutl(), &["verify", to_str(&damaged_file)]);
+            let text = output.combined();
+            assert_eq!(output.success, is_accepted, "{text}");
+            assert!(text.contains(expected), "{text}");
+        }
+
+        // A member also refuses to start on a truncated database, and leaves it unchanged.
         let builder = MemberBuilder::new(Binary::MetaStore);
         let data = dir.path("restored");
         restore(&tool("etcdutl"), &file, &builder, &data, &[]);

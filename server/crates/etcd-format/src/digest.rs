@@ -19,6 +19,11 @@ pub fn has_digest(file_bytes: u64) -> bool {
     file_bytes % SECTOR_BYTES == DIGEST_BYTES as u64
 }
 
+/// Whether a file of this size is neither a whole database nor one with a whole digest.
+pub fn is_truncated(file_bytes: u64) -> bool {
+    !file_bytes.is_multiple_of(SECTOR_BYTES) && !has_digest(file_bytes)
+}
+
 /// Result of comparing a file with its digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DigestCheck {
