@@ -36,7 +36,8 @@ pub struct Failure {
 const HINTS: &[(&str, &str)] = &[
     (
         "context deadline exceeded",
-        "no response within --command-timeout; check the cluster with `metastorectl endpoint status --cluster`",
+        "no response within --command-timeout; the member may be down, or the cluster may have no quorum. \
+         `metastorectl endpoint status`, without --cluster, asks each member in --endpoints for its state",
     ),
     (
         "database space exceeded",
