@@ -172,6 +172,10 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
     ("member list -w protobuf --hex", ""),
     ("member update {member}", ""),
+    ("member update {member} --peer-urls=127.0.0.1:5", ""),
+    ("member update {member} --peer-urls=ftp://127.0.0.1:5", ""),
+    ("member update {member} --peer-urls=http://127.0.0.1", ""),
+    ("member add x --peer-urls=http://127.0.0.1:5/path", ""),
     (
         "member add learning --learner --peer-urls=http://127.0.0.1:3",
         "",

@@ -1,5 +1,6 @@
 //! The `member` commands.
 
+use metastore_network::ListenUrl;
 use metastore_proto::etcdserverpb as pb;
 
 use super::key_value::is_serializable;
@@ -66,11 +67,16 @@ fn member_id(context: &Context) -> Result<u64, Failure> {
     })
 }
 
+/// Validates `--peer-urls` on the client, as clientv3 does. An etcd server accepts a malformed URL
+/// in a `MemberUpdate` request, and the other members then crash at every start.
 fn peer_urls(context: &Context) -> Result<Vec<String>, Failure> {
-    match context.arguments.text("peer-urls") {
-        "" => Err(Failure::bad_args("member peer urls not provided")),
-        urls => Ok(urls.split(',').map(str::to_owned).collect()),
+    let urls = context.arguments.text("peer-urls");
+    if urls.is_empty() {
+        return Err(Failure::bad_args("member peer urls not provided"));
     }
+
+    ListenUrl::parse_list(urls).map_err(Failure::error)?;
+    Ok(urls.split(',').map(str::to_owned).collect())
 }
 
 fn cluster_id(header: Option<&pb::ResponseHeader>) -> u64 {
