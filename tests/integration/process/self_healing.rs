@@ -1014,11 +1014,21 @@ async fn wrong_options_are_not_mistaken_for_corruption() {
     with_test_timeout(async {
         let log = tempfile::tempdir().unwrap();
         let wal_flag = format!("--wal-dir={}", log.path().display());
+        let unmounted = tempfile::tempdir().unwrap();
+        let unmounted_flag = format!("--wal-dir={}", unmounted.path().display());
         let mut member = single_member(&[EARLY_PURGE_FLAGS, &[&wal_flag]].concat()).await;
         wait_for_snapshot(&member).await;
         member.terminate().await;
         for (flags, advice) in [
             (&[][..], "start with the previous --wal-dir"),
+            (
+                &["--force-new-cluster"],
+                "start with the previous --wal-dir",
+            ),
+            (
+                &[&*unmounted_flag, "--force-new-cluster"],
+                "mount its volume",
+            ),
             (
                 &[&*wal_flag, "--engine=memory"],
                 "start with --engine=rocksdb",
@@ -1030,6 +1040,14 @@ async fn wrong_options_are_not_mistaken_for_corruption() {
         }
         member.restart().await;
         assert_eq!(member.metric("metastore_storage_corruptions_total"), 0.0);
+
+        // The administrator can declare that the log is lost.
+        member.terminate().await;
+        fs::write(unmounted.path().join("lock"), "").unwrap();
+        member.add_flag(&unmounted_flag);
+        member.add_flag("--force-new-cluster");
+        member.restart().await;
+        member.client().put("key", "value").await.unwrap();
     })
     .await;
 }

@@ -51,8 +51,9 @@ pub enum RepairError {
 const FORCE_NEW_CLUSTER_ADVICE: &str = "--force-new-cluster would make the corrupt data the only copy: start without that option so that this member \
     repairs itself, use the option on an intact member, or salvage the data with `metastoreutl recover`";
 const WAL_DIRECTORY_ADVICE: &str = "start with the previous --wal-dir, and mount its volume; or, \
-    to rebuild the log from the other members, create the WAL directory with an empty file named \
-    `lock` in it";
+    if the log is lost for good, create the WAL directory with an empty file named `lock` in it, \
+    so that the member rebuilds the log from the other members, or continues without it under \
+    --force-new-cluster";
 
 /// One of the `open` functions of [`RaftLog`].
 pub type OpenLog = fn(Arc<dyn Disk>, &Path, LogIdentity, LogOptions) -> Result<RaftLog, LogError>;
@@ -171,7 +172,9 @@ impl Storage {
             let reason = format!("the log files in {path} are gone");
             let may_be_unmounted = (self.has_dedicated_wal_dir || record.has_dedicated_wal_dir)
                 && self.disk.open(&self.log_directory.join("lock")).is_err();
-            if may_be_unmounted && !self.force_new_cluster {
+            // This also applies to `--force-new-cluster`, which would continue without the
+            // acknowledged writes in a log that is intact, but merely not mounted.
+            if may_be_unmounted {
                 return Err(RepairError::Unrepairable {
                     reason,
                     advice: WAL_DIRECTORY_ADVICE,
