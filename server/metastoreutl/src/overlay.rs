@@ -37,6 +37,9 @@ impl Overlay {
     /// Copies the data directory of a stopped member to `$TMPDIR`, or else to its parent.
     pub fn create(data_directory: &Path, wal_directory: Option<&Path>) -> io::Result<Self> {
         let member_directory = data_directory.join("member");
+        // Two copies of one log would look like two different logs.
+        let wal_directory = wal_directory
+            .filter(|directory| !layout::is_default_log_directory(&member_directory, directory));
         let lock = lock_shared(&layout::log_directory(&member_directory, wal_directory))?;
 
         let make_copy = || {

@@ -210,6 +210,23 @@ async fn the_errors_after_a_restore_without_the_wal_directory_lead_to_the_restor
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_log_with_two_names_is_not_mistaken_for_two_logs() {
+    with_test_timeout(async {
+        let dir = TestDir::new();
+        let builder = MemberBuilder::new(Binary::MetaStore);
+        let member = member_and_snapshot(builder.clone(), &dir.path("s.db")).await;
+        let data_dir = member.data_dir();
+        let link = dir.path("wal");
+        std::os::unix::fs::symlink(data_dir.join("member/raft"), &link).unwrap();
+        let wal_flag = format!("--wal-dir={}", to_str(&link));
+
+        run(&metastoreutl(), &["verify", to_str(data_dir), &wal_flag]);
+        assert_eq!(value_after_start(&builder.flag(wal_flag)).await, "new");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_data_directory_copied_over_another_is_rejected() {
     with_test_timeout(async {
         let dir = TestDir::new();

@@ -14,7 +14,7 @@ use metastore_raft_log::RealDisk;
 use metastore_raft_log::repair::has_segments;
 use metastore_telemetry::timestamp::timestamp;
 
-use crate::layout::LOG_DIRECTORY;
+use crate::layout::{LOG_DIRECTORY, is_default_log_directory};
 
 const PREFIX: &str = "marker-";
 
@@ -79,7 +79,7 @@ pub fn check_single_store(member_directory: &Path, wal_directory: Option<&Path>)
 /// that log would apply the discarded writes to the restored store.
 fn check_log_location(member_directory: &Path, wal_directory: &Path) -> io::Result<()> {
     let default_log = member_directory.join(LOG_DIRECTORY);
-    if !contains_log(&default_log) {
+    if !contains_log(&default_log) || is_default_log_directory(member_directory, wal_directory) {
         return Ok(());
     }
 
@@ -90,12 +90,9 @@ fn check_log_location(member_directory: &Path, wal_directory: &Path) -> io::Resu
              into {outside}, or leave out --wal-dir"
         )));
     }
-    if fs::canonicalize(wal_directory)? != fs::canonicalize(&default_log)? {
-        return Err(io::Error::other(format!(
-            "there are two logs, {inside} and {outside}, and only one belongs to this store. If \
-             the data directory was restored without --wal-dir, {outside} holds the log from \
-             before the restore: move its files away, and then move the files of {inside} into it"
-        )));
-    }
-    Ok(())
+    Err(io::Error::other(format!(
+        "there are two logs, {inside} and {outside}, and only one belongs to this store. If the \
+         data directory was restored without --wal-dir, {outside} holds the log from before the \
+         restore: move its files away, and then move the files of {inside} into it"
+    )))
 }
