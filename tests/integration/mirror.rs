@@ -24,7 +24,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::support::{
-    compact, delete, ensure, grant, put_txn, restart_with_flag, retry, revoke, watch_requests,
+    compact, delete, ensure, grant, put_txn, restart_with_flag, retry, revoke, wait_for_log,
+    watch_requests,
 };
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -896,6 +897,41 @@ async fn direct_writers_block_a_cutover() {
     .await;
 }
 
+/// Regression test: a member whose data directory was left over from a trial took over etcd's
+/// address, and served its own, unrelated store to etcd's clients.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_has_never_been_a_mirror_does_not_take_over_an_address() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let builder = MemberBuilder::new(Binary::MetaStore);
+        let mut member = builder.clone().start().await;
+        member.terminate().await;
+
+        let address = format!("127.0.0.1:{}", free_port());
+        let source = std::net::TcpListener::bind(&address).unwrap();
+        let urls = format!("http://{},http://{address}", builder.client_address());
+        member.add_flag(&format!("--listen-client-urls={urls}"));
+        member.add_flag(&format!(
+            "--mirror-endpoints=http://127.0.0.1:{}",
+            free_port()
+        ));
+        member.restart().await;
+        wait_for_log(&member, &["does not mirror --mirror-endpoints"]).await;
+        wait_for_log(&member, &["will not take it over"]).await;
+
+        drop(source);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(std::net::TcpStream::connect(&address).is_err());
+
+        // An address that is free at startup is the member's own, as in the first step of a
+        // rollback.
+        member.terminate().await;
+        member.restart().await;
+        let client = Client::new(&format!("http://{address}"));
+        retry("the address is served", MIRROR_TIMEOUT, || client.status()).await;
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_shared_address_is_bound_only_after_etcd_releases_it_permanently() {
@@ -936,6 +972,7 @@ async fn a_shared_address_is_bound_only_after_etcd_releases_it_permanently() {
         })
         .await;
         client.put("key", "value").await.unwrap();
+        assert!(!member.log().contains("does not mirror"));
         drop(member);
 
         // A member cannot start without `--mirror-endpoints` while the source is authoritative.

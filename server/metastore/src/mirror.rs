@@ -64,6 +64,18 @@ fn source_client(settings: &MirrorSettings) -> Result<Arc<SourceCluster>, RunErr
         .map_err(|error| RunError::Fatal(format!("--mirror-endpoints: {error}")))
 }
 
+/// Warns if `--mirror-endpoints` was given to a cluster that has data of its own. That is the first
+/// step of a rollback, but more often a migration was started on a used data directory.
+pub fn warn_if_never_mirrored(keyspace: &Keyspace) {
+    if keyspace.mirror().stage().is_none() {
+        tracing::warn!(
+            "this cluster does not mirror --mirror-endpoints, because it was not created as a \
+             mirror; only a rollback uses that option. To start a live migration, use an empty \
+             data directory"
+        );
+    }
+}
+
 /// The marker file that records, across restarts, that this member has inherited an address from
 /// the source.
 pub fn address_marker(data_directory: &Path, socket: &ClientSocket) -> PathBuf {
@@ -81,6 +93,10 @@ pub fn address_marker(data_directory: &Path, socket: &ClientSocket) -> PathBuf {
 ///
 /// The `marker` file records the release, so that later starts do not depend on the source.
 ///
+/// A cluster that has never been a mirror does not wait for an address. It does not have the
+/// source's data, so the source's clients would find another store there. The member must have
+/// caught up with the leader to know that.
+///
 /// # Errors
 /// An I/O error if the address cannot be bound or the marker cannot be written. Log it: the other
 /// addresses are still served.
@@ -97,6 +113,17 @@ pub async fn serve_on_source_address(
         }
         // The source reclaimed the address while this member was down.
         fs::remove_file(marker)?;
+    }
+
+    if keyspace.mirror().stage().is_none() {
+        if socket.try_bind()? {
+            return socket.serve(&threads);
+        }
+        return Err(io::Error::other(format!(
+            "{} is in use, and this member will not take it over, because this cluster has never \
+             been a mirror: to start a live migration, use an empty data directory",
+            socket.address()
+        )));
     }
 
     let client_for = |endpoint: &String| {

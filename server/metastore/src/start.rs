@@ -721,6 +721,9 @@ fn serve(
         if let Some(password) = root_password {
             tasks::set_root_password(&member, &password).await;
         }
+        if mirror_settings.is_some() {
+            crate::mirror::warn_if_never_mirrored(&member.keyspace);
+        }
         member.ready.send_replace(true);
 
         for socket in client_sockets {
