@@ -312,7 +312,7 @@ impl EngineDirectory {
             return Ok(());
         }
         Err(EngineError::Storage(format!(
-            "{} holds the data of another engine: start with --engine={other}; to change the engine, restore a snapshot",
+            "{} holds the data of another engine: start with --engine={other}; to change the engine, restore a snapshot with `metastoreutl snapshot restore --engine`",
             self.root.display()
         )))
     }
