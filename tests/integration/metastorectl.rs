@@ -5,3 +5,4 @@
 mod bytes;
 mod etcdctl;
 mod failover;
+mod mistakes;

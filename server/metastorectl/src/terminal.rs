@@ -57,11 +57,14 @@ pub fn prompt_new_password(user: &str) -> Result<String, Failure> {
 }
 
 /// Reads the first word of stdin.
-pub fn read_word() -> String {
+///
+/// # Errors
+/// A [`Failure`] if stdin cannot be read, or its first line is not valid UTF-8.
+pub fn read_word() -> Result<String, Failure> {
     let mut line = String::new();
-    // As with Go's Scanf, unreadable input counts as empty.
-    let _ = std::io::stdin().lock().read_line(&mut line);
-    line.split_whitespace().next().unwrap_or("").to_owned()
+    let read = std::io::stdin().lock().read_line(&mut line);
+    read.map_err(|error| Failure::error(format!("cannot read standard input: {error}")))?;
+    Ok(line.split_whitespace().next().unwrap_or("").to_owned())
 }
 
 /// Returns the argument, or else all of stdin. `None` if stdin is empty or unreadable.

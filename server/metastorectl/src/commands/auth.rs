@@ -210,7 +210,7 @@ async fn new_password(user: &str, interactive: bool) -> Result<String, Failure> 
         if interactive {
             prompt_new_password(&user)
         } else {
-            Ok(read_word())
+            read_word()
         }
     })
     .await

@@ -1,0 +1,40 @@
+//! Mistaken input must not make metastorectl change more than etcdctl would.
+
+use std::io::Write as _;
+use std::process::{Command, Output, Stdio};
+
+use metastore_tests::binaries::metastorectl;
+use metastore_tests::{Binary, Member};
+
+fn command(member: &Member, arguments: &[&str]) -> Command {
+    let mut command = Command::new(metastorectl());
+    command
+        .env("ETCDCTL_ENDPOINTS", member.address())
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    command
+}
+
+fn run(member: &Member, arguments: &[&str], input: &[u8]) -> Output {
+    let mut child = command(member, arguments).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(input).unwrap();
+    child.wait_with_output().unwrap()
+}
+
+fn assert_fails(output: &Output, text: &str) {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && stderr.contains(text),
+        "{output:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unreadable_password_does_not_become_an_empty_one() {
+    let member = Member::start(Binary::MetaStore).await;
+    let arguments = ["user", "add", "alice", "--interactive=false"];
+    assert_fails(&run(&member, &arguments, b"p\xe4ss\n"), "valid UTF-8");
+    assert_eq!(run(&member, &["user", "list"], b"").stdout, b"");
+}
