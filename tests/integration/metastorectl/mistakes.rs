@@ -38,3 +38,17 @@ async fn an_unreadable_password_does_not_become_an_empty_one() {
     assert_fails(&run(&member, &arguments, b"p\xe4ss\n"), "valid UTF-8");
     assert_eq!(run(&member, &["user", "list"], b"").stdout, b"");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_range_deletion_warns_first_even_in_a_transaction() {
+    let member = Member::start(Binary::MetaStore).await;
+    for (arguments, input) in [(&["del", "a", "z"][..], ""), (&["txn"], "\ndel a z\n\n\n")] {
+        let output = run(&member, arguments, input.as_bytes());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(stderr.starts_with("Warning: in 2 seconds"), "{output:?}");
+    }
+    assert_eq!(
+        run(&member, &["txn"], b"\ndel a z --range\n\n\n").stderr,
+        b""
+    );
+}

@@ -311,6 +311,9 @@ async fn put(context: Context) -> Result<(), Failure> {
 }
 
 /// Builds the request for `del`. Also used by `txn`.
+///
+/// A second argument may be the rest of a key with an unquoted space. So unless `--range` is given,
+/// this warns and blocks for [`RANGE_DELETION_DELAY`], in which the user can interrupt the command.
 pub(super) fn del_request(arguments: &Arguments) -> Result<pb::DeleteRangeRequest, Failure> {
     let prefix = arguments.boolean("prefix");
     let from_key = arguments.boolean("from-key");
@@ -327,6 +330,18 @@ pub(super) fn del_request(arguments: &Arguments) -> Result<pb::DeleteRangeReques
     if end.is_some() && (prefix || from_key) {
         return Err(Failure::bad_args(UNEXPECTED_RANGE_END_ERROR));
     }
+
+    if let Some(end) = end
+        && !arguments.boolean("range")
+    {
+        eprintln!(
+            "Warning: in 2 seconds all keys from {} up to {} will be deleted. Press Ctrl+C to cancel. --range skips this delay.",
+            quote(key.as_bytes()),
+            quote(end.as_bytes())
+        );
+        std::thread::sleep(RANGE_DELETION_DELAY);
+    }
+
     let (key, range_end) = keys::range(key.as_bytes(), end, prefix, from_key);
     Ok(pb::DeleteRangeRequest {
         key,
@@ -337,16 +352,6 @@ pub(super) fn del_request(arguments: &Arguments) -> Result<pb::DeleteRangeReques
 
 async fn del(context: Context) -> Result<(), Failure> {
     let request = del_request(&context.arguments)?;
-    if let [key, end] = context.arguments.positional.as_slice()
-        && !context.arguments.boolean("range")
-    {
-        eprintln!(
-            "Warning: in 2 seconds all keys from {} up to {} will be deleted. Press Ctrl+C to cancel. --range skips this delay.",
-            quote(key.as_bytes()),
-            quote(end.as_bytes())
-        );
-        tokio::time::sleep(RANGE_DELETION_DELAY).await;
-    }
     let client = context.client().await?;
     let response = client
         .with_timeout(client.kv().delete_range(request))
