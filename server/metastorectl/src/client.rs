@@ -308,9 +308,14 @@ impl Client {
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, Failure> {
+        let timed_out = || Failure::error("context deadline exceeded");
+        // `timeout` polls the call once even if no time is left, which would send the request.
+        if self.command_timeout.is_zero() {
+            return Err(timed_out());
+        }
         match tokio::time::timeout(self.command_timeout, call).await {
             Ok(response) => Ok(response?.into_inner()),
-            Err(_) => Err(Failure::error("context deadline exceeded")),
+            Err(_) => Err(timed_out()),
         }
     }
 }

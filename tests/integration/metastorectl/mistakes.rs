@@ -52,3 +52,25 @@ async fn a_range_deletion_warns_first_even_in_a_transaction() {
         b""
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_timeout_of_zero_sends_no_request() {
+    let member = Member::start(Binary::MetaStore).await;
+    for _ in 0..10 {
+        let output = run(&member, &["--command-timeout=0", "put", "key", "x"], b"");
+        assert_fails(&output, "context deadline exceeded");
+    }
+    assert_eq!(run(&member, &["get", "key"], b"").stdout, b"");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_with_a_ttl_of_zero_gets_the_default_of_clientv3() {
+    let member = Member::start(Binary::MetaStore).await;
+    let program = metastorectl();
+    let script = r#""$0" lease timetolive "${ETCD_LOCK_KEY#name/}""#;
+    let program = program.to_str().unwrap();
+    let arguments = ["lock", "--ttl=0", "name", "--", "sh", "-c", script, program];
+    let output = run(&member, &arguments, b"");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout.contains("granted with TTL(60s)"), "{output:?}");
+}

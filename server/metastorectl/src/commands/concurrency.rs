@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "ttl",
             Kind::Signed,
             "10",
-            "Session TTL in seconds. The lock is released this long after the process dies",
+            "Session TTL in seconds. The lock is released this long after the process dies. 0 means 60",
         )],
         |context| Box::pin(lock(context)),
     ),
@@ -313,7 +313,10 @@ async fn lock(context: Context) -> Result<(), Failure> {
         ));
     };
     let client = context.client().await?;
-    let ttl = context.arguments.number("ttl");
+    let ttl = match context.arguments.number("ttl") {
+        ..=0 => SESSION_TTL_SECONDS,
+        seconds => seconds,
+    };
     let mut session = Session::start(&client, ttl, "session expired").await?;
     let [program, arguments @ ..] = exec else {
         return hold(&context, &client, session, name, OsStr::new("")).await;

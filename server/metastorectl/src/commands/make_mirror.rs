@@ -38,7 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[command(
             "max-txn-ops",
             Kind::Unsigned,
             "128",
-            "Maximum operations per transaction. Must not exceed the destination's --max-txn-ops",
+            "Maximum operations per transaction. Must not exceed the destination's --max-txn-ops. 0 means no limit",
         ),
         bytes_flag(
             "dest-prefix",
@@ -106,9 +106,10 @@ async fn make_mirror(context: Context) -> Result<(), Failure> {
             destination_prefix
         },
         prefix,
-        operations_max: usize::try_from(context.arguments.number("max-txn-ops"))
-            .unwrap_or(1)
-            .max(1),
+        operations_max: match usize::try_from(context.arguments.number("max-txn-ops")) {
+            Ok(0) | Err(_) => usize::MAX,
+            Ok(count) => count,
+        },
         copied_key_count: Arc::default(),
     };
 
