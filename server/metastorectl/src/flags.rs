@@ -304,12 +304,12 @@ impl Arguments {
     }
 
     /// Returns the values of a list flag. Strips spaces and quotes, because `docker --env-file`
-    /// keeps them in a value.
+    /// keeps them in a value. Keeps empty values, so that `endpoint health` fails for `$A,$B` if
+    /// one of the variables is not set.
     pub fn list(&self, name: &str) -> Vec<String> {
         self.text(name)
-            .split([',', '"'])
-            .map(|part| part.trim().to_owned())
-            .filter(|part| !part.is_empty())
+            .split(',')
+            .map(|part| part.trim().trim_matches('"').trim().to_owned())
             .collect()
     }
 }

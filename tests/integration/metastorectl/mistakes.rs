@@ -74,3 +74,38 @@ async fn a_lock_with_a_ttl_of_zero_gets_the_default_of_clientv3() {
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(stdout.contains("granted with TTL(60s)"), "{output:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unset_or_mistyped_variable_does_not_go_unnoticed() {
+    let member = Member::start(Binary::MetaStore).await;
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup.db");
+    let output = run(&member, &["snapshot", "", file.to_str().unwrap()], b"");
+    assert_fails(&output, "unknown command");
+
+    let grant = "role grant-permission r readwrite  z --prefix --from-key";
+    let grant: Vec<_> = grant.split(' ').collect();
+    assert_fails(&run(&member, &grant, b""), "mutually exclusive");
+
+    // A command that needs any one endpoint skips an empty one. One that visits them all fails.
+    let endpoints = format!("{},", member.address());
+    for (arguments, succeeds) in [
+        (&["get", "key"][..], true),
+        (&["endpoint", "health"], false),
+        (&["defrag"], false),
+    ] {
+        let mut command = command(&member, arguments);
+        let output = command
+            .env("ETCDCTL_ENDPOINTS", &endpoints)
+            .output()
+            .unwrap();
+        assert_eq!(output.status.success(), succeeds, "{output:?}");
+    }
+
+    for (variable, warns) in [("ETCDCTL_ENDPOINT", true), ("ETCDCTL_API", false)] {
+        let mut command = command(&member, &["get", "key"]);
+        let output = command.env(variable, "3").output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(stderr.contains(variable), warns, "{output:?}");
+    }
+}

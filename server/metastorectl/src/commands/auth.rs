@@ -464,7 +464,7 @@ fn permission_range(
 ) -> Result<(Bytes, Bytes), Failure> {
     let prefix = context.arguments.boolean("prefix");
     let from_key = context.arguments.boolean("from-key");
-    if prefix && from_key && end.is_none() {
+    if prefix && from_key {
         return Err(Failure::bad_args(
             "--prefix and --from-key are mutually exclusive",
         ));

@@ -327,6 +327,8 @@ pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
 /// Global flags that were not given are taken from `ETCDCTL_…`. As in etcdctl, a flag that is set
 /// in both places is an error.
 fn read_environment(arguments: &mut Arguments, is_offline: bool) -> Result<(), Failure> {
+    warn_about_unknown_variables();
+
     for flag in GLOBAL_FLAGS {
         let variable = flag.environment_variable();
         if arguments.is_set(flag.name) && std::env::var_os(&variable).is_some() && !is_offline {
@@ -344,6 +346,26 @@ fn read_environment(arguments: &mut Arguments, is_offline: bool) -> Result<(), F
         }
     }
     Ok(())
+}
+
+/// With a typo such as `ETCDCTL_ENDPOINT`, a command goes to the default endpoint, which may belong
+/// to another cluster.
+fn warn_about_unknown_variables() {
+    const WITHOUT_A_FLAG: [&str; 3] = [
+        "ETCDCTL_API",
+        "ETCDCTL_WATCH_KEY",
+        "ETCDCTL_WATCH_RANGE_END",
+    ];
+    for (name, _) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        let is_known = WITHOUT_A_FLAG.contains(&&*name)
+            || GLOBAL_FLAGS
+                .iter()
+                .any(|flag| flag.environment_variable() == name);
+        if name.starts_with("ETCDCTL_") && !is_known {
+            eprintln!("Warning: ignoring the unrecognized environment variable {name}");
+        }
+    }
 }
 
 enum ParsedCommand {
@@ -409,7 +431,8 @@ fn subcommands(path: &[&str]) -> BTreeSet<&'static str> {
 /// Returns the subcommand of `path` that an argument names or abbreviates.
 fn match_subcommand(path: &[&str], argument: &str) -> Option<&'static str> {
     let mut candidates = subcommands(path);
-    candidates.retain(|word| word.starts_with(argument));
+    // An empty argument, such as an unset shell variable, abbreviates nothing.
+    candidates.retain(|word| !argument.is_empty() && word.starts_with(argument));
     match candidates.len() {
         1 => candidates.pop_first(),
         _ => candidates.take(argument),
