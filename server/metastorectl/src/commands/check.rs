@@ -225,9 +225,13 @@ async fn perf(context: Context) -> Result<(), Failure> {
     });
 
     let started = Instant::now();
+    let mut writing = std::pin::pin!(write_all(&clients, 1024, queue));
     let report = tokio::select! {
-        report = write_all(&clients, 1024, queue) => report,
+        report = &mut writing => report,
         _ = tokio::signal::ctrl_c() => {
+            // A write that is still in flight would leave its key behind after the deletion.
+            producer.abort();
+            let _ = tokio::time::timeout(context.options.command_timeout, writing).await;
             clean_up(&context, &clients[0], &prefix).await?;
             return Err(Failure::error("interrupted"));
         }
