@@ -99,6 +99,29 @@ async fn a_separate_wal_directory_is_imported_too() {
         ours.kill();
         ours.restart().await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
+
+        // The import has kept etcd's log in a subdirectory. After another restore, without
+        // `--wal-dir`, that log must not be taken for the log of the restored database.
+        ours.terminate().await;
+        std::fs::remove_dir_all(&data).unwrap();
+        restore(&tool("etcdutl"), &file, ours.builder(), &data, &[]);
+        for entry in std::fs::read_dir(&wal_path).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_file() {
+                std::fs::remove_file(path).unwrap();
+            }
+        }
+        let (status, log) = ours.builder().clone().run_until_exit().await;
+        assert!(!status.success() && log.contains("cannot import"), "{log}");
+
+        // An import that was interrupted after it had moved the log does continue with it.
+        std::fs::remove_dir_all(&data).unwrap();
+        std::fs::remove_dir_all(&wal_path).unwrap();
+        let wal_flag = format!("--wal-dir={}", to_str(&wal_path.join("etcd-wal")));
+        restore(&tool("etcdutl"), &file, ours.builder(), &data, &[&wal_flag]);
+        std::fs::create_dir(data.join("member/importing")).unwrap();
+        ours.restart().await;
+        assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
     })
     .await;
 }

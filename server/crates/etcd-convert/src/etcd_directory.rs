@@ -41,9 +41,15 @@ impl EtcdDirectory {
     pub fn new(data_directory: &Path, wal_directory: Option<&Path>) -> Self {
         let member_directory = data_directory.join("member");
         let log_directory = match wal_directory {
-            Some(directory) if contains_etcd_log(directory) => directory.to_owned(),
-            // An interrupted import may already have moved etcd's log aside.
-            Some(directory) => directory.join(BACKUP_LOG_DIR),
+            // An interrupted import may already have moved etcd's log aside. The log that a
+            // finished import has left there belongs to an older database, and must not be
+            // replayed onto one that has been restored since.
+            Some(directory)
+                if !contains_etcd_log(directory) && is_unfinished(&member_directory) =>
+            {
+                directory.join(BACKUP_LOG_DIR)
+            }
+            Some(directory) => directory.to_owned(),
             None => member_directory.join(LOG_DIR),
         };
         Self {
