@@ -897,6 +897,61 @@ async fn direct_writers_block_a_cutover() {
     .await;
 }
 
+/// Regression test: the member used to import the directory, after which etcd could not start.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn a_mirror_leaves_the_data_directory_of_a_stopped_etcd_alone() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let mut source = Member::start(Binary::Etcd).await;
+        source.client().put("key", "value").await.unwrap();
+        source.terminate().await;
+
+        let (status, log) = MemberBuilder::new(Binary::MetaStore)
+            .data_dir(source.data_dir())
+            .flag(format!("--mirror-endpoints={}", source.endpoint()))
+            .run_until_exit()
+            .await;
+        assert!(
+            !status.success() && log.contains("a mirror needs an empty --data-dir"),
+            "{log}"
+        );
+
+        source.restart().await;
+        assert!(source.client().get("key").await.unwrap().0.is_some());
+    })
+    .await;
+}
+
+/// Regression test: after a rehearsal, the member took the address when the real etcd restarted.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn a_cluster_that_has_cut_over_does_not_take_over_another_address() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let rehearsal = Member::start(Binary::Etcd).await;
+        let builder = MemberBuilder::new(Binary::MetaStore)
+            .flag(format!("--mirror-endpoints={}", rehearsal.endpoint()));
+        let mut member = builder.clone().start().await;
+        eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
+            let endpoints = format!("--endpoints={}", member.endpoint());
+            let output = ctl_command()
+                .args([&*endpoints, "cutover"])
+                .output()
+                .unwrap();
+            ensure(output.status.success(), format!("{output:?}"))
+        })
+        .await;
+        member.terminate().await;
+
+        let address = format!("127.0.0.1:{}", free_port());
+        let _source = std::net::TcpListener::bind(&address).unwrap();
+        let urls = format!("http://{},http://{address}", builder.client_address());
+        member.add_flag(&format!("--listen-client-urls={urls}"));
+        member.restart().await;
+        wait_for_log(&member, &["will not take it over"]).await;
+    })
+    .await;
+}
+
 /// Regression test: a member whose data directory was left over from a trial took over etcd's
 /// address, and served its own, unrelated store to etcd's clients.
 #[tokio::test(flavor = "multi_thread")]

@@ -93,9 +93,9 @@ pub fn address_marker(data_directory: &Path, socket: &ClientSocket) -> PathBuf {
 ///
 /// The `marker` file records the release, so that later starts do not depend on the source.
 ///
-/// A cluster that has never been a mirror does not wait for an address. It does not have the
-/// source's data, so the source's clients would find another store there. The member must have
-/// caught up with the leader to know that.
+/// A member waits for an address only if its cluster is mirroring when this function is called, so
+/// the member must have caught up with the leader. Any other cluster may not have the data of the
+/// address's owner, for example if its data directory is left over from a trial or a rehearsal.
 ///
 /// # Errors
 /// An I/O error if the address cannot be bound or the marker cannot be written. Log it: the other
@@ -115,13 +115,14 @@ pub async fn serve_on_source_address(
         fs::remove_file(marker)?;
     }
 
-    if keyspace.mirror().stage().is_none() {
+    if !keyspace.is_mirroring() {
         if socket.try_bind()? {
             return socket.serve(&threads);
         }
         return Err(io::Error::other(format!(
-            "{} is in use, and this member will not take it over, because this cluster has never \
-             been a mirror: to start a live migration, use an empty data directory",
+            "{} is in use, and this member will not take it over, because this cluster is not \
+             mirroring. To start a live migration, use an empty data directory. After a cutover, \
+             stop etcd, and then restart this member",
             socket.address()
         )));
     }

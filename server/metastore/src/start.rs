@@ -23,7 +23,9 @@ use metastore_data_directory::health::{Health, Restart};
 use metastore_data_directory::identity::{self as identity_file, Identity};
 use metastore_data_directory::repair::Storage;
 use metastore_data_directory::{file_system, marker};
-use metastore_etcd_convert::etcd_directory::{StartupImportOptions, import_at_start};
+use metastore_etcd_convert::etcd_directory::{
+    EtcdDirectory, StartupImportOptions, import_at_start,
+};
 use metastore_etcd_convert::placeholders;
 use metastore_gateway::Limits;
 use metastore_gateway::access::AccessRules;
@@ -383,6 +385,15 @@ async fn resolve_identity(
     signals: &mut Signals,
 ) -> Result<Option<Identity>, RunError> {
     let is_new = identity_file::read(directory)?.is_none();
+    let etcd_database = EtcdDirectory::new(&config.data_dir, None).database();
+    if is_new && config.mirror.is_some() && etcd_database.is_file() {
+        return Err(RunError::Fatal(format!(
+            "{} is an etcd database: a mirror needs an empty --data-dir of its own. To import this \
+             directory instead, after which etcd can no longer use it, remove the --mirror-… options",
+            etcd_database.display()
+        )));
+    }
+
     let import = StartupImportOptions {
         data_directory: &config.data_dir,
         wal_directory: config.wal_dir.as_deref(),
