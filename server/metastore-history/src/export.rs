@@ -75,6 +75,10 @@ pub async fn run(
     bucket: &Bucket,
     scratch_dir: &Path,
 ) -> anyhow::Result<ExportSummary> {
+    ensure!(
+        flags.without.iter().all(|prefix| !prefix.is_empty()),
+        "--without has an empty prefix, which would exclude every key"
+    );
     let mut output = create_output(&flags.file)?;
 
     let step = Arc::new(Mutex::new("Listing the archive".to_owned()));

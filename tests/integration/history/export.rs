@@ -130,6 +130,8 @@ async fn assert_exports_match(source_binary: Binary, utility: &Path, target_bina
     }
 
     setup.run(&["export", &setup.source_flag(), "--without=k/1", &file]);
+    let unset_variable = ["export", &setup.source_flag(), "--without=", &file];
+    setup.assert_fails(&unset_variable, "would exclude every key");
     let mut expected = setup.keys("k/").await;
     expected.retain(|key, _| !key.starts_with("k/1"));
     assert_eq!(
