@@ -59,7 +59,7 @@ pub struct Change {
     pub previous_revision: Option<i64>,
     /// Helm's release record, before Helm marked it as `uninstalling`.
     pub helm_release: Option<KeyValue>,
-    /// The [`Registry::fingerprint`] of the value that an edit wrote.
+    /// The [`Registry::fingerprint_with_lease`] of the value that an edit wrote.
     pub edit_fingerprint: Option<u64>,
     /// Whether the deleted key was created again.
     pub is_recreated: bool,
@@ -531,8 +531,7 @@ impl Detector {
             candidate.by = writer.map(|manager| printable(manager.manager.as_bytes()));
         }
 
-        let fingerprint = self.registry.fingerprint(&event.pair);
-        if fingerprint == self.registry.fingerprint(previous) {
+        if self.registry.fingerprint(&event.pair) == self.registry.fingerprint(previous) {
             return false;
         }
 
@@ -552,7 +551,7 @@ impl Detector {
             candidate.change.is_routine = true;
             self.routinely_edited.insert(key.clone());
         }
-        candidate.change.edit_fingerprint = Some(fingerprint);
+        candidate.change.edit_fingerprint = Some(self.registry.fingerprint_with_lease(&event.pair));
         true
     }
 

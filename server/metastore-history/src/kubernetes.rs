@@ -208,6 +208,14 @@ impl Registry {
         }
         hasher.finish()
     }
+
+    /// Like [`Self::fingerprint`], but also hashes the lease. A client that writes the same value
+    /// under another lease, as a leader election does, has made the key its own.
+    pub fn fingerprint_with_lease(&self, pair: &KeyValue) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (self.fingerprint(pair), pair.lease).hash(&mut hasher);
+        hasher.finish()
+    }
 }
 
 impl<'a> ObjectKey<'a> {

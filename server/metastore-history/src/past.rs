@@ -816,7 +816,8 @@ impl RestorePointSearch<'_> {
             previous,
         } in events
         {
-            let fingerprint = (!is_deletion).then(|| selection.registry.fingerprint(&pair));
+            let fingerprint =
+                (!is_deletion).then(|| selection.registry.fingerprint_with_lease(&pair));
             if past
                 .edit_fingerprints
                 .insert(pair.key.clone(), fingerprint)

@@ -136,6 +136,23 @@ async fn the_undo_of_a_binary_key_can_be_reverted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_revert_keeps_a_key_that_was_written_again_under_a_lease() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        setup.put("leader", "n1").await;
+        setup.delete_prefix("leader").await;
+        let report = setup.undo("key=leader", 0);
+
+        setup.delete_prefix("leader").await;
+        let lease = setup.grant(600).await;
+        setup.put_with_lease("leader", "n1", lease).await;
+        setup.assert_undo(revert_target(&report), 3, "changed again");
+        assert!(setup.client.get("leader").await.unwrap().0.is_some());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_key_written_after_the_plan_is_not_overwritten() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;

@@ -136,7 +136,7 @@ fn reason_to_skip(
     let current = write.current.as_ref();
     let target = write.target.as_ref();
     if !options.overwrite && !options.exact {
-        let fingerprint = |pair| past.selection.registry.fingerprint(pair);
+        let fingerprint = |pair| past.selection.registry.fingerprint_with_lease(pair);
         match (past.edit_fingerprints.get(&write.key), current.zip(target)) {
             (Some(edit), _) if *edit != current.map(fingerprint) => return Some(CHANGED_AGAIN),
             (None, Some((live, _))) if live.create_revision > past.revision => {
