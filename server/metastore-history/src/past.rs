@@ -115,7 +115,11 @@ impl RestorePointSearch<'_> {
             }
             _ => self.before_last_incident().await?,
         };
-        if reader.may_be_other_cluster() && !past.is_revert() {
+        let may_be_other_cluster = reader.may_be_other_cluster()
+            || past
+                .timeline
+                .is_some_and(|number| reader.has_older_cluster_id(number));
+        if may_be_other_cluster && !past.is_revert() {
             let text = "the history in --from may not belong to this cluster: either it comes from another cluster, or this cluster was restored, or you lack the permission to compare them";
             past.warnings.insert(0, text.to_owned());
         }

@@ -120,6 +120,18 @@ impl<'a> Reader<'a> {
         self.continuity == Continuity::Foreign
     }
 
+    /// Whether a timeline of the archive has another cluster ID than the newest one, which is the
+    /// only one that [`Self::may_be_other_cluster`] compares with the cluster.
+    pub fn has_older_cluster_id(&self, number: u32) -> bool {
+        let (Source::Archive(timelines), Some(end)) = (self.source, &self.end) else {
+            return false;
+        };
+        timelines.iter().any(|timeline| {
+            timeline.number == number
+                && timeline.start.position.cluster_id != end.position.cluster_id
+        })
+    }
+
     async fn continuity(
         &self,
         timeline: &Timeline,

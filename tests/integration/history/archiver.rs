@@ -802,6 +802,36 @@ async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_undo_from_another_clusters_older_timeline_is_flagged() {
+    with_test_timeout(async {
+        let theirs = ArchiveFixture::new().await;
+        let archiver = theirs.start_synced_archiver(&[]).await;
+        theirs.put_and_archive("a/theirs", "1").await;
+        let date = run_command(Command::new("date").args(["-u", "+%FT%T.%3NZ"])).unwrap();
+        theirs.put_and_archive("a/theirs", "2").await;
+        drop(archiver);
+
+        // Another cluster continues the same archive.
+        let mine = ArchiveFixture::new().await;
+        let [from, to] = [&theirs, &mine].map(ArchiveFixture::location);
+        run_command(Command::new("cp").args(["-rT", &from, &to])).unwrap();
+        for value in ["1", "2", "3", "4"] {
+            mine.put("a/mine", value).await;
+        }
+        let _archiver = mine.start_synced_archiver(&[]).await;
+
+        let undo = |at: &str| {
+            let at = format!("--at={at}");
+            mine.run(&["undo", "prefix=a/", &mine.source_flag(), &at, "--yes"])
+        };
+        let report = undo("5");
+        assert!(!report.contains("may not belong"), "{report}");
+        assert_contains(&undo(date.trim()), "may not belong to this cluster");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_undo_from_another_clusters_archive_can_be_reverted() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
