@@ -275,6 +275,17 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     assert!(!failure.status.success());
     assert_ok(&etcdctl(&endpoint, Some(ca), Some(&revoked), "get colour"));
 
+    // PEM after a description, as `openssl crl -text` writes it.
+    let der = dir.join("revoked.der");
+    replace(&der, &certificates.issuer.crl(&[0x1234]));
+    let mut openssl = Command::new("openssl");
+    openssl
+        .args(["crl", "-text", "-inform", "DER", "-in"])
+        .arg(&der);
+    replace(&crl, &openssl.output().unwrap().stdout);
+    let failure = etcdctl(&endpoint, Some(ca), Some(&revoked), "get colour");
+    assert!(!failure.status.success());
+
     // The same port also serves HTTP/1.1 to a verified client.
     let tls = client_config(&[certificates.issuer.pem()], Some(&valid_cert));
     let version = http_get(&member.address(), "/version", Some(tls)).await;

@@ -64,7 +64,9 @@ impl RevocationList {
 }
 
 fn parse(contents: &[u8]) -> Result<HashSet<Vec<u8>>, TlsError> {
-    let lists = if contents.starts_with(b"-----BEGIN") {
+    // PEM may follow other text, as in the output of `openssl crl -text`.
+    let mut lines = contents.split(|byte| *byte == b'\n');
+    let lists = if lines.any(|line| line.starts_with(b"-----BEGIN")) {
         CertificateRevocationListDer::pem_slice_iter(contents)
             .collect::<Result<Vec<_>, _>>()
             .map_err(|error| TlsError::RevocationList(error.to_string()))?
