@@ -149,14 +149,19 @@ impl ClientOptions {
     /// A [`Failure`] if the TLS files or all endpoints are invalid.
     pub fn cluster(&self) -> Result<Cluster, Failure> {
         let dial = self.dial_options()?;
-        let open = |endpoints: &[String]| Cluster::new(endpoints, dial.clone());
-        // Like etcdctl, skip invalid endpoints.
+        Cluster::new(&self.usable_endpoints(&dial), dial).map_err(Failure::bad_args)
+    }
+
+    /// The endpoints for a command that needs any one member. Like etcdctl, it skips invalid ones.
+    /// If all are invalid, they are all returned, so that dialling reports what is wrong.
+    pub fn usable_endpoints(&self, dial: &DialOptions) -> Vec<String> {
         let mut endpoints = self.endpoints.clone();
-        endpoints.retain(|endpoint| open(std::slice::from_ref(endpoint)).is_ok());
+        endpoints
+            .retain(|endpoint| Cluster::new(std::slice::from_ref(endpoint), dial.clone()).is_ok());
         if endpoints.is_empty() {
             endpoints.clone_from(&self.endpoints);
         }
-        open(&endpoints).map_err(Failure::bad_args)
+        endpoints
     }
 }
 

@@ -102,6 +102,11 @@ async fn an_unset_or_mistyped_variable_does_not_go_unnoticed() {
         assert_eq!(output.status.success(), succeeds, "{output:?}");
     }
 
+    // `ui` runs until it is stopped, so give it a member that is down, and check that it gets there.
+    let mut ui = command(&member, &["ui", "--no-browser"]);
+    let output = ui.env("ETCDCTL_ENDPOINTS", ",127.0.0.1:1,").output();
+    assert_fails(&output.unwrap(), "127.0.0.1:1");
+
     for (variable, warns) in [("ETCDCTL_ENDPOINT", true), ("ETCDCTL_API", false)] {
         let mut command = command(&member, &["get", "key"]);
         let output = command.env(variable, "3").output().unwrap();

@@ -36,7 +36,8 @@ async fn ui(context: Context) -> Result<(), Failure> {
     };
 
     let dial = context.options.dial_options()?;
-    let result = metastore_ui_proxy::run(&context.options.endpoints, dial, options).await;
+    let endpoints = context.options.usable_endpoints(&dial);
+    let result = metastore_ui_proxy::run(&endpoints, dial, options).await;
     result.map_err(|error| match error {
         Error::Dial(_) => Failure::bad_args(error),
         Error::Login(_) => Failure::new(ExitCode::BadConnection, error),
