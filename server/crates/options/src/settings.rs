@@ -18,6 +18,17 @@ const V2_STAGES: &[&str] = &[
     "gone",
 ];
 
+/// The options that admit only the names which they list. As in etcd, an empty flag is a list with
+/// one empty name. An unset shell variable therefore rejects every real name, instead of
+/// allowing all of them.
+pub(super) const ALLOW_LISTS: &[&str] = &[
+    "client-cert-allowed-cn",
+    "client-cert-allowed-hostname",
+    "peer-cert-allowed-cn",
+    "peer-cert-allowed-hostname",
+    "host-whitelist",
+];
+
 /// Options by name. Options that are not set have their default.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
@@ -66,9 +77,11 @@ impl Settings {
                     text.is_empty() && matches!(option.kind, Kind::Urls | Kind::UrlsOrWildcard);
                 let value = if keeps_default {
                     option.default_value()
-                } else if text.is_empty() && option.name == "log-outputs" {
+                } else if text.is_empty()
+                    && (option.name == "log-outputs" || ALLOW_LISTS.contains(&option.name))
+                {
                     // As with Go's `strings.Split`, an empty string yields one empty element.
-                    // Validation rejects it later.
+                    // Validation reports it later.
                     Value::List(vec![String::new()])
                 } else if option.name == FEATURE_GATES_OPTION {
                     Value::Gates(FeatureGates::from(self.value(option.name)).merge(text)?)

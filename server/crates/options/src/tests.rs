@@ -53,6 +53,23 @@ fn passwords_in_the_environment_are_not_logged() {
 }
 
 #[test]
+fn an_empty_list_of_allowed_names_does_not_allow_all_names() {
+    let warns = |notices: &[Notice]| format!("{notices:?}").contains("lists an empty name");
+
+    let (config, notices) = parse_ok(&["--peer-cert-allowed-cn="], &[]);
+    assert_eq!(config.peer_tls.allowed_common_names, [""]);
+    assert!(warns(&notices));
+    let (config, notices) = parse_ok(&["--host-whitelist="], &[]);
+    assert_eq!(config.host_whitelist, [""]);
+    assert!(warns(&notices));
+
+    // etcd ignores an empty environment variable.
+    let (config, notices) = parse_ok(&[], &[("ETCD_PEER_CERT_ALLOWED_CN", "")]);
+    assert!(config.peer_tls.allowed_common_names.is_empty());
+    assert!(!warns(&notices));
+}
+
+#[test]
 fn feature_gates_accumulate() {
     let flags = [
         "--experimental-initial-corrupt-check",

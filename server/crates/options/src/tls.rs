@@ -13,8 +13,8 @@ pub(super) fn client_settings(options: &Options) -> TlsSettings {
         trusted_ca_file: options.trusted_ca_file.clone(),
         client_cert_auth: options.client_cert_auth,
         crl_file: options.client_crl_file.clone(),
-        allowed_common_names: non_empty(&options.client_cert_allowed_cn),
-        allowed_hostnames: non_empty(&options.client_cert_allowed_hostname),
+        allowed_common_names: options.client_cert_allowed_cn.clone(),
+        allowed_hostnames: options.client_cert_allowed_hostname.clone(),
         auto: options.auto_tls,
         ..common_settings(options)
     }
@@ -29,8 +29,8 @@ pub(super) fn peer_settings(options: &Options) -> TlsSettings {
         trusted_ca_file: options.peer_trusted_ca_file.clone(),
         client_cert_auth: options.peer_client_cert_auth,
         crl_file: options.peer_crl_file.clone(),
-        allowed_common_names: non_empty(&options.peer_cert_allowed_cn),
-        allowed_hostnames: non_empty(&options.peer_cert_allowed_hostname),
+        allowed_common_names: options.peer_cert_allowed_cn.clone(),
+        allowed_hostnames: options.peer_cert_allowed_hostname.clone(),
         skip_client_san_verification: options.peer_skip_client_san_verification,
         auto: options.peer_auto_tls,
         ..common_settings(options)

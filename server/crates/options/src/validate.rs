@@ -10,7 +10,7 @@ use metastore_telemetry::log::{Format, Level, LogOptions, LogOutput};
 use metastore_telemetry::log_rotation::RotationOptions;
 
 use super::options::{Options, option_default};
-use super::settings::Settings;
+use super::settings::{ALLOW_LISTS, Settings};
 use super::typed::{AutoCompaction, Config};
 use super::{ConfigError, Notice, mirror};
 
@@ -87,6 +87,7 @@ pub(super) fn check(
     let auto_compaction = check_auto_compaction(&options)?;
     check_features(&options, &settings, notices)?;
     check_tls(&options, notices)?;
+    warn_about_empty_allow_lists(&settings, notices);
     report_options_without_effect(&options, &settings, notices);
     check_mirror(&options)?;
     mirror::check_anonymous_access(&options, notices)?;
@@ -452,6 +453,18 @@ fn check_tls(options: &Options, notices: &mut Vec<Notice>) -> Result<(), ConfigE
         notices.push(warning.with("cipher-suites", &skipped.join(",")));
     }
     Ok(())
+}
+
+fn warn_about_empty_allow_lists(settings: &Settings, notices: &mut Vec<Notice>) {
+    for name in ALLOW_LISTS {
+        let names = Vec::<String>::from(settings.value(name));
+        if names.iter().any(String::is_empty) {
+            notices.push(Notice::warn(format!(
+                "--{name} lists an empty name, which matches only a client that has no name; to allow \
+                 all names, leave out the option"
+            )));
+        }
+    }
 }
 
 fn report_options_without_effect(
