@@ -286,6 +286,18 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     let failure = etcdctl(&endpoint, Some(ca), Some(&revoked), "get colour");
     assert!(!failure.status.success());
 
+    // A broken or missing CRL may have been meant to revoke any certificate.
+    let is_served = || {
+        let output = etcdctl(&endpoint, Some(ca), Some(&valid_cert), "get colour");
+        output.status.success()
+    };
+    replace(&crl, b"not a CRL");
+    assert!(!is_served());
+    std::fs::remove_file(&crl).unwrap();
+    assert!(!is_served());
+    replace(&crl, &certificates.issuer.crl(&[0x1234]));
+    assert!(is_served());
+
     // The same port also serves HTTP/1.1 to a verified client.
     let tls = client_config(&[certificates.issuer.pem()], Some(&valid_cert));
     let version = http_get(&member.address(), "/version", Some(tls)).await;
@@ -453,6 +465,32 @@ async fn client_cert_allowed_cn_is_enforced() {
         );
     }
 
+    wait_for_log(
+        &member,
+        &[CLIENT_REJECTED, "client certificate authentication failed"],
+    )
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "needs external tools"]
+async fn an_empty_list_of_allowed_host_names_rejects_a_valid_certificate() {
+    let certificates = Certificates::new();
+    let builder = certificates.mtls_member();
+    let member = builder
+        .flag("--client-cert-allowed-hostname=")
+        .start()
+        .await;
+
+    let client = certificates.for_hosts("client", &["a.example"]);
+    let output = etcdctl(
+        &member.endpoint(),
+        Some(&certificates.ca),
+        Some(&client),
+        "get a",
+    );
+    assert!(!output.status.success());
+    wait_for_log(&member, &["lists an empty name"]).await;
     wait_for_log(
         &member,
         &[CLIENT_REJECTED, "client certificate authentication failed"],

@@ -67,6 +67,9 @@ struct Version<T> {
     is_settled: bool,
     contents: Vec<Vec<u8>>,
     value: Arc<T>,
+    /// Why the files with these stamps could not be loaded. `contents` and `value` are then those
+    /// of the last good files.
+    failure: Option<String>,
 }
 
 impl<T: Send + Sync + 'static> WatchedFiles<T> {
@@ -85,6 +88,7 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
                 is_settled,
                 contents,
                 value,
+                failure: None,
             }),
             reload_lock: Mutex::new(()),
         })
@@ -97,16 +101,31 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
 
     /// Returns the current value, or the last good one if the files are now invalid.
     pub(super) fn get(&self) -> Arc<T> {
-        let current = self.current.load();
-        let (stamps, is_settled) = stat(&self.paths);
-        if current.is_settled && current.stamps == stamps {
-            return Arc::clone(&current.value);
+        let version = self.refresh();
+        Arc::clone(&version.value)
+    }
+
+    /// Returns the current value, and fails if the files are now invalid. This is for files whose
+    /// old contents would admit too much, such as a CRL.
+    pub(super) fn try_get(&self) -> Result<Arc<T>, TlsError> {
+        let version = self.refresh();
+        match &version.failure {
+            None => Ok(Arc::clone(&version.value)),
+            Some(reason) => Err(TlsError::Unreadable(reason.clone())),
         }
-        drop(current);
+    }
+
+    fn refresh(&self) -> Arc<Version<T>> {
+        let current = self.current.load_full();
+        let (stamps, is_settled) = stat(&self.paths);
+        // A failure may be temporary, such as too many open files, so it is never cached.
+        if current.is_settled && current.stamps == stamps && current.failure.is_none() {
+            return current;
+        }
         self.reload(stamps, is_settled)
     }
 
-    fn reload(&self, stamps: Vec<FileStamp>, is_settled: bool) -> Arc<T> {
+    fn reload(&self, stamps: Vec<FileStamp>, is_settled: bool) -> Arc<Version<T>> {
         let _guard = self.reload_lock.lock();
         let current = self.current.load_full();
         let reloaded = read(&self.paths).and_then(|contents| {
@@ -117,23 +136,25 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
             tracing::info!(files = ?self.paths, "reloaded TLS files");
             Ok((contents, Arc::new(value)))
         });
-        let (contents, value) = reloaded.unwrap_or_else(|error| {
-            if current.stamps != stamps {
-                tracing::warn!(
-                    files = ?self.paths,
-                    error = error.to_string(),
-                    "failed to read changed TLS files; keeping the previous ones"
-                );
-            }
-            (current.contents.clone(), Arc::clone(&current.value))
-        });
-        self.current.store(Arc::new(Version {
+
+        let failure = reloaded.as_ref().err().map(ToString::to_string);
+        if let Some(error) = &failure
+            && current.stamps != stamps
+        {
+            tracing::warn!(files = ?self.paths, error, "failed to read changed TLS files");
+        }
+
+        let (contents, value) =
+            reloaded.unwrap_or_else(|_| (current.contents.clone(), Arc::clone(&current.value)));
+        let version = Arc::new(Version {
             stamps,
             is_settled,
             contents,
-            value: Arc::clone(&value),
-        }));
-        value
+            value,
+            failure,
+        });
+        self.current.store(Arc::clone(&version));
+        version
     }
 }
 
@@ -174,10 +195,12 @@ mod tests {
         assert_eq!(*watched.get(), 2);
         std::fs::write(&path, "x").expect("written");
         assert_eq!(*watched.get(), 2);
+        assert!(watched.try_get().is_err());
         std::fs::remove_file(&path).expect("removed");
         assert_eq!(*watched.get(), 2);
+        assert!(watched.try_get().is_err());
         std::fs::write(&path, "3").expect("written");
-        assert_eq!(*watched.get(), 3);
+        assert_eq!(*watched.try_get().expect("readable"), 3);
     }
 
     #[test]

@@ -40,7 +40,7 @@ impl RevocationList {
 
     fn serials(&self) -> Result<Arc<HashSet<Vec<u8>>>, TlsError> {
         if let Some(watched) = &*self.watched.load() {
-            return Ok(watched.get());
+            return watched.try_get();
         }
         let watched = WatchedFiles::open(vec![self.path.clone()], |contents| parse(&contents[0]))?;
         let serials = watched.get();
@@ -48,8 +48,8 @@ impl RevocationList {
         Ok(serials)
     }
 
-    /// Rejects a chain that contains a revoked certificate. Rejects every chain until the CRL has
-    /// been loaded.
+    /// Rejects a chain that contains a revoked certificate. As in etcd, rejects every chain while
+    /// the file is missing or broken, because it may have been meant to revoke that one.
     pub(super) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), TlsError> {
         let serials = self.serials()?;
         for certificate in chain {
