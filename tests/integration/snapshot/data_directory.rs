@@ -195,6 +195,11 @@ async fn the_errors_after_a_restore_without_the_wal_directory_lead_to_the_restor
         assert_start_fails(&builder, &["two logs", &advice]).await;
         fs::rename(&wal_directory, dir.path("old-wal")).unwrap();
 
+        // A directory that cannot be listed may still hold the old log.
+        std::os::unix::fs::symlink(&wal_directory, &wal_directory).unwrap();
+        assert_start_fails(&builder, &["symbolic links"]).await;
+        fs::remove_file(&wal_directory).unwrap();
+
         let restored_log = data_dir.join("member/raft");
         let advice = format!("move the files of {} into", to_str(&restored_log));
         assert_start_fails(&builder, &[&advice]).await;

@@ -44,8 +44,11 @@ pub fn renew(member_directory: &Path) -> io::Result<()> {
 }
 
 /// Whether a directory contains Raft log segments.
-pub fn contains_log(directory: &Path) -> bool {
-    has_segments(&RealDisk, directory).unwrap_or(false)
+///
+/// # Errors
+/// An I/O error if the directory exists but cannot be listed. Do not assume that it has no log.
+pub fn contains_log(directory: &Path) -> io::Result<bool> {
+    has_segments(&RealDisk, directory).map_err(|error| io::Error::other(error.full_message()))
 }
 
 /// Rejects a directory with files from two stores, or with a Raft log outside of `wal_directory`,
@@ -79,12 +82,12 @@ pub fn check_single_store(member_directory: &Path, wal_directory: Option<&Path>)
 /// that log would apply the discarded writes to the restored store.
 fn check_log_location(member_directory: &Path, wal_directory: &Path) -> io::Result<()> {
     let default_log = member_directory.join(LOG_DIRECTORY);
-    if !contains_log(&default_log) || is_default_log_directory(member_directory, wal_directory) {
+    if !contains_log(&default_log)? || is_default_log_directory(member_directory, wal_directory) {
         return Ok(());
     }
 
     let (inside, outside) = (default_log.display(), wal_directory.display());
-    if !contains_log(wal_directory) {
+    if !contains_log(wal_directory)? {
         return Err(io::Error::other(format!(
             "the Raft log is in {inside}, but --wal-dir is {outside}: move the files of {inside} \
              into {outside}, or leave out --wal-dir"

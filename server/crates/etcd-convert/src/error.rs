@@ -18,7 +18,7 @@ pub enum ImportError {
     #[error(transparent)]
     Engine(#[from] EngineError),
     /// The Raft log could not be created. Fix the cause and retry.
-    #[error("cannot create the Raft log: {0}")]
+    #[error("cannot create the Raft log: {}", .0.full_message())]
     Log(#[from] LogError),
     /// A file operation failed. Fix the cause and retry.
     #[error("cannot {verb} {}: {source}", path.display())]

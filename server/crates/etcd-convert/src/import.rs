@@ -137,19 +137,21 @@ pub fn import_and_update(
     update: &mut Update<'_>,
 ) -> Result<StoreRevisions, ImportError> {
     let staging = target.member_directory.join(STAGING);
-    // Discard the remains of an unfinished import.
+    // Discard the remains of an unfinished import. The staging directory itself stays, because it
+    // is the only sign that etcd's log may already have been moved aside.
     if staging.exists() {
         for name in SUBDIRECTORIES.iter().chain([&LOG_DIRECTORY]) {
             remove(&target.member_directory.join(name))?;
+            remove(&staging.join(name))?;
         }
         if let Some(directory) = target.wal_directory {
             remove_partial_log(directory)?;
         }
-        remove(&staging)?;
     }
 
     check_no_existing_store(database, target)?;
-    fs::create_dir(&staging).map_err(io_error("create", &staging))?;
+    fs::create_dir_all(&staging).map_err(io_error("create", &staging))?;
+    sync_directory(target.member_directory)?;
     let revisions = fill_engine(database, member, target.engine, &staging, progress, update)?;
     match target.wal_directory {
         Some(directory) => create_log_in_wal_directory(member, directory)?,
@@ -183,9 +185,12 @@ fn check_no_existing_store(
         .iter()
         .chain([&LOG_DIRECTORY])
         .map(|name| target.member_directory.join(name));
-    let log = target
-        .wal_directory
-        .filter(|directory| marker::contains_log(directory));
+    let mut log = None;
+    if let Some(directory) = target.wal_directory
+        && marker::contains_log(directory).map_err(io_error("look for a log in", directory))?
+    {
+        log = Some(directory);
+    }
     match paths
         .filter(has_files)
         .chain(log.map(Path::to_owned))
