@@ -28,7 +28,7 @@ pub mod manager;
 mod member_client;
 mod nodes;
 mod observe;
-mod persisted_state;
+pub mod persisted_state;
 mod random;
 mod reconcile;
 mod redirect;

@@ -4,10 +4,10 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
-use metastore_operator::backup_store;
+use metastore_operator::{backup_store, persisted_state};
 use metastore_operator_api::{
-    ClusterSpec, LocalReference, MetaStoreBackup, MetaStoreCluster, MetaStoreTask,
-    RestoreInPlaceTask, RestoreSourceSpec, TaskSpec, names,
+    ClusterSpec, JobPhase, LocalReference, MetaStoreBackup, MetaStoreCluster, MetaStoreTask,
+    RestoreInPlaceTask, RestoreSourceSpec, ServiceSpec, TaskSpec, names,
 };
 use metastore_operator_core::restore_settings;
 
@@ -28,7 +28,7 @@ pub(crate) struct Options {
     /// endpoint.
     #[arg(long, requires = "store")]
     endpoint: Option<String>,
-    /// Name of the new cluster. It gets the spec of the original cluster. With --store, it gets
+    /// Name of the new cluster. It gets the spec of the original cluster, except for `service`. With --store, it gets
     /// only the settings that the backup records: size, resources, quota, compaction, TLS,
     /// authentication and network policy.
     #[arg(
@@ -73,7 +73,10 @@ pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<()>
 
 async fn restore_to(plugin: &Plugin, options: &Options, to: &str) -> anyhow::Result<()> {
     check_name_is_unused(plugin, to).await?;
-    let (original, spec) = restored_spec(plugin, options).await?;
+    let (original, mut spec) = restored_spec(plugin, options).await?;
+    if to != original {
+        keep_clients_away(&mut spec, to, &original);
+    }
 
     // Only warn, because the user may have issued the certificates for both clusters.
     if to != original.as_str()
@@ -113,6 +116,32 @@ async fn restore_to(plugin: &Plugin, options: &Options, to: &str) -> anyhow::Res
         wait_for_rollout(plugin, &cluster).await
     } else {
         Ok(())
+    }
+}
+
+/// Keeps the original's clients from reaching its copy, which would split their writes.
+fn keep_clients_away(spec: &mut ClusterSpec, to: &str, original: &str) {
+    // An annotation may claim a DNS name or an address. The type has to go as well, because another
+    // annotation may be what keeps the load balancer private.
+    let service = ServiceSpec {
+        ip_family_policy: spec.service.ip_family_policy.clone(),
+        ..ServiceSpec::default()
+    };
+    if spec.service != service {
+        spec.service = service;
+        eprintln!(
+            "Note: {to} does not inherit spec.service from {original}, so that it cannot take over \
+             its address. To expose {to}, set spec.service."
+        );
+    }
+
+    // Only warn, because a workload identity or a network policy may need the labels.
+    if !spec.pods.labels.is_empty() {
+        eprintln!(
+            "Warning: {to} inherits spec.pods.labels from {original}. A Service of your own that \
+             selects only those labels sends clients to both clusters. If you have one, change the \
+             labels of {to} now."
+        );
     }
 }
 
@@ -232,6 +261,23 @@ async fn recorded_spec(
     ))
 }
 
+/// A cluster has no ID until its restore has finished. To restore another backup instead, the user
+/// confirms the ID that it had before.
+async fn id_before_unfinished_restore(plugin: &Plugin, name: &str) -> anyhow::Result<String> {
+    let identity = plugin
+        .api::<ConfigMap>()
+        .get_opt(&names::identity(name))
+        .await?;
+    let persisted = identity.as_ref().map(persisted_state::read).transpose()?;
+    let restore = persisted.and_then(|persisted| persisted.restore);
+    let restore = restore.with_context(|| {
+        format!(
+            "{name} has not started yet, so it cannot be restored in place; nothing was changed"
+        )
+    })?;
+    Ok(format!("{:x}", restore.cluster_id))
+}
+
 /// Replaces a cluster's data with a backup, printing each step.
 async fn restore_in_place(
     plugin: &Plugin,
@@ -242,8 +288,10 @@ async fn restore_in_place(
     let backup_object: MetaStoreBackup = plugin.get(backup).await?;
     let name = backup_object.spec.cluster_ref.name;
     let cluster = plugin.cluster(&name).await?;
-    let status = cluster.status.unwrap_or_default();
-    let id = status.cluster_id.unwrap_or_default();
+    let id = match cluster.status.unwrap_or_default().cluster_id {
+        Some(id) => id,
+        None => id_before_unfinished_restore(plugin, &name).await?,
+    };
 
     let accept_data_loss = match accept_data_loss {
         Some(confirmed_id) => confirmed_id,
@@ -279,6 +327,8 @@ async fn restore_in_place(
     };
     let task = create_task(plugin, "restore", spec).await?;
 
+    eprintln!("Note: Ctrl-C stops only this command, and does not cancel the task.");
+
     let mut last_step = String::new();
     loop {
         let status = plugin
@@ -297,7 +347,9 @@ async fn restore_in_place(
         }
 
         let cluster = plugin.cluster(&name).await?.status.unwrap_or_default();
-        let step = cluster.operation.map(|operation| operation.step);
+        // A pending task's result says what it is waiting for, such as a paused cluster.
+        let wait_reason = status.result.filter(|_| status.phase == JobPhase::Pending);
+        let step = wait_reason.or(cluster.operation.map(|operation| operation.step));
         if let Some(step) = step.filter(|step| *step != last_step) {
             println!("{step}");
             last_step = step;

@@ -122,6 +122,9 @@ async fn run_task(
     options: TaskOptions,
     set_operation: impl FnOnce(&mut TaskSpec),
 ) -> anyhow::Result<()> {
+    // With a mistyped name or namespace, the task would wait for such a cluster forever.
+    plugin.cluster(&options.cluster).await?;
+
     let mut spec = base_task_spec(&options.cluster);
     set_operation(&mut spec);
     let name = create_task(plugin, verb, spec).await?;

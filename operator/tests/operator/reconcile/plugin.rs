@@ -391,3 +391,35 @@ async fn shell_uses_tls_only_once_the_status_has_a_tls_endpoint() {
         assert_eq!(endpoint, format!("{scheme}://localhost:1"));
     }
 }
+
+#[tokio::test]
+async fn copy_under_another_name_does_not_take_over_the_address() {
+    for (to, inherits) in [("new", false), ("old", true)] {
+        let harness = three_member_cluster().await;
+        let service = json!({"type": "LoadBalancer", "annotations": {"hostname": "prod.example"}});
+        let spec = json!({"service": service, "pods": {"labels": {"app": "etcd"}}});
+        let name = names::identity("old");
+        harness.insert(
+            &format!("configmaps/{name}"),
+            json!({"metadata": {"name": name}, "data": {"goodSpec": spec.to_string()}}),
+        );
+        harness.insert("metastorebackups/b", backup_object("b", "old"));
+
+        let output = run_plugin(&harness, &["restore", "b", "--to", to], "").await;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{stderr}");
+        assert_ne!(stderr.contains("spec.pods.labels"), inherits, "{stderr}");
+        let copy = harness.get(&format!("metastoreclusters/{to}"));
+        assert_eq!(is_superset(&copy["spec"]["service"], &service), inherits);
+    }
+}
+
+#[tokio::test]
+async fn no_task_is_created_for_a_mistyped_cluster() {
+    let harness = three_member_cluster().await;
+    assert_eq!(
+        plugin_with_input(&harness, &["defrag", "typo"], "").await,
+        None
+    );
+    assert_eq!(harness.paths("metastoretasks"), [""; 0]);
+}
