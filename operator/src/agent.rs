@@ -432,11 +432,19 @@ async fn mark_verified(settings: &AgentSettings) -> anyhow::Result<()> {
     backup_store::write_manifest(&*store, &settings.artifact, &manifest).await
 }
 
+/// Whether the artifact exists. If the store's key no longer decrypts it, that is an error rather
+/// than `false`, because retention must keep a backup that the old key can still restore.
 async fn check(settings: &AgentSettings) -> anyhow::Result<bool> {
     let store = open_store(&settings.store)?;
-    Ok(backup_store::read_manifest(&*store, &settings.artifact)
-        .await?
-        .is_some())
+    let name = &settings.artifact;
+    if backup_store::read_manifest(&*store, name).await?.is_none() {
+        return Ok(false);
+    }
+
+    artifact::check_key(&*store, name, settings.encryption_key()?)
+        .await
+        .with_context(|| format!("{name} exists, but cannot be restored with the store's key"))?;
+    Ok(true)
 }
 
 async fn restore_and_compare(

@@ -435,3 +435,26 @@ async fn line_break_in_a_credential_is_ignored_at_its_end_and_an_error_elsewhere
         assert!(message.starts_with(expected), "{message}");
     }
 }
+
+#[tokio::test]
+async fn check_fails_if_the_key_of_a_backup_was_replaced() {
+    use age::secrecy::ExposeSecret;
+
+    let member = Member::start(server_under_test()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let key_file = directory.path().join("age.key");
+    let agent = async |command: &str, keys: &[&str]| {
+        std::fs::write(&key_file, keys.join("\n")).unwrap();
+        let settings =
+            json!({"artifact": "a.db.zst.age", "endpoint": member.endpoint(), "keyFile": key_file});
+        run_agent(directory.path(), command, settings).await
+    };
+    #[allow(deprecated, reason = "users have X25519 keys")]
+    let keys = [(); 2].map(|()| age::x25519::Identity::generate().to_string());
+    let [old, new] = keys.each_ref().map(ExposeSecret::expose_secret);
+
+    agent("backup", &[old]).await.unwrap();
+    let error = agent("check", &[new]).await.unwrap_err();
+    assert!(error.contains("encrypted with another key"), "{error}");
+    assert_eq!(agent("check", &[old, new]).await.unwrap(), "true");
+}

@@ -75,6 +75,27 @@ pub async fn download(
     .await?
 }
 
+/// Checks that `key` decrypts an artifact. Reads only the header, and nothing at all if the artifact
+/// is not encrypted.
+///
+/// # Errors
+/// [`WrongDecryptionKey`], a missing or invalid key, or an object store error (safe to retry).
+pub async fn check_key(
+    store: &dyn ObjectStore,
+    name: &str,
+    key: Option<String>,
+) -> anyhow::Result<()> {
+    if !name.ends_with(ENCRYPTED_SUFFIX) {
+        return Ok(());
+    }
+    let stream = store.get(&name.into()).await?.into_stream();
+    tokio::task::spawn_blocking(move || {
+        let reader = StreamReader::new(stream.map_err(io::Error::from));
+        decrypt(SyncIoBridge::new(reader), key.as_deref()).map(drop)
+    })
+    .await?
+}
+
 /// Compresses and encrypts a snapshot according to the suffixes of `name`. `key` is the output of
 /// `age-keygen`.
 ///
@@ -120,12 +141,16 @@ pub fn read(
     let Some(name) = name.strip_suffix(ENCRYPTED_SUFFIX) else {
         return Ok(decompress(artifact, name, snapshot)?);
     };
+    let decrypted = decrypt(artifact, key)?;
+    Ok(decompress(BufReader::new(decrypted), name, snapshot)?)
+}
+
+fn decrypt<R: BufRead>(artifact: R, key: Option<&str>) -> anyhow::Result<impl Read + use<R>> {
     let identities = identities(key)?.into_identities()?;
     let identities = identities.iter().map(|identity| identity.as_ref() as _);
-    let decrypted = Decryptor::new_buffered(artifact)?
+    Decryptor::new_buffered(artifact)?
         .decrypt(identities)
-        .context(WrongDecryptionKey)?;
-    Ok(decompress(BufReader::new(decrypted), name, snapshot)?)
+        .context(WrongDecryptionKey)
 }
 
 fn decompress(mut artifact: impl BufRead, name: &str, snapshot: &mut impl Write) -> io::Result<()> {
