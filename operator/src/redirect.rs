@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
-use kube::api::{Api, ObjectMeta};
-use metastore_operator_api::{JobPhase, names};
+use kube::api::{Api, ListParams, ObjectMeta};
+use metastore_operator_api::{JobPhase, MetaStoreCluster, names};
 use metastore_operator_resources::{Cluster, string_map};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -26,6 +26,7 @@ struct ServiceTarget {
 /// Redirects a Service to a cluster. Idempotent. Returns the task's final phase and result message.
 pub(crate) async fn redirect(
     api: &Api<Service>,
+    clusters: &Api<MetaStoreCluster>,
     cluster: &Cluster<'_>,
     name: &str,
 ) -> kube::Result<(JobPhase, String)> {
@@ -45,7 +46,15 @@ pub(crate) async fn redirect(
         return Ok((JobPhase::Succeeded, message));
     }
 
-    let annotation = serde_json::to_string(&before).map_err(kube::Error::SerdeError)?;
+    // If the Service still selects a mirror that was deleted, the way back is the one to etcd.
+    let mut annotation = serde_json::to_string(&before).map_err(kube::Error::SerdeError)?;
+    if let Some(recorded) = service.annotations().get(ORIGINAL_TARGET_ANNOTATION)
+        && let Some(earlier) = selected_cluster(&before)
+        && clusters.get_metadata_opt(earlier).await?.is_none()
+    {
+        annotation.clone_from(recorded);
+    }
+
     let after = ServiceTarget {
         selector,
         ports: before.ports.iter().map(to_member_port).collect(),
@@ -60,13 +69,17 @@ pub(crate) async fn redirect(
 }
 
 /// Restores the target that a Service had before [`redirect`]. Idempotent.
-pub(crate) async fn revert(api: &Api<Service>, name: &str) -> kube::Result<(JobPhase, String)> {
+pub(crate) async fn revert(
+    api: &Api<Service>,
+    cluster: &Cluster<'_>,
+    name: &str,
+) -> kube::Result<(JobPhase, String)> {
     let Some(service) = api.get_opt(name).await? else {
         return Ok((JobPhase::Failed, format!("there is no Service {name}")));
     };
     let message = format!("{name} was reverted to its original target");
     let Some(annotation) = service.annotations().get(ORIGINAL_TARGET_ANNOTATION) else {
-        return Ok((JobPhase::Succeeded, message));
+        return report_nothing_to_revert(api, cluster, name).await;
     };
     let original: ServiceTarget = match serde_json::from_str(annotation) {
         Ok(original) => original,
@@ -83,6 +96,15 @@ pub(crate) async fn revert(api: &Api<Service>, name: &str) -> kube::Result<(JobP
         selector: current.unwrap_or_default(),
         ports: Vec::new(),
     };
+
+    // Only the cluster that serves the clients knows whether it has cut over.
+    if let Some(other) = selected_cluster(&current).filter(|other| *other != cluster.name)
+        && current.selector != original.selector
+    {
+        let why = format!("the Service {name} is redirected to another cluster, {other}");
+        return Ok((JobPhase::Failed, why));
+    }
+
     merge(
         api,
         name,
@@ -90,6 +112,42 @@ pub(crate) async fn revert(api: &Api<Service>, name: &str) -> kube::Result<(JobP
     )
     .await?;
     Ok((JobPhase::Succeeded, message))
+}
+
+/// The name of the MetaStoreCluster whose members a Service selects, if any.
+fn selected_cluster(target: &ServiceTarget) -> Option<&str> {
+    target
+        .selector
+        .get(names::CLUSTER_LABEL)
+        .map(String::as_str)
+}
+
+/// Returns the outcome of reverting a Service that has no recorded target. The revert may already
+/// have happened, or the user may have named the wrong Service. Success must mean that no
+/// redirected client is left, because the user's next step is to delete the cluster.
+async fn report_nothing_to_revert(
+    api: &Api<Service>,
+    cluster: &Cluster<'_>,
+    name: &str,
+) -> kube::Result<(JobPhase, String)> {
+    let selector = cluster.serving_selector();
+    let services = api.list(&ListParams::default()).await?;
+    let redirected: Vec<_> = services
+        .iter()
+        .filter(|it| redirectable_target(it).is_ok_and(|target| target.selector == selector))
+        .map(ResourceExt::name_any)
+        .collect();
+
+    if redirected.is_empty() {
+        let message = format!("{name} is not redirected to this cluster; nothing was changed");
+        return Ok((JobPhase::Succeeded, message));
+    }
+    let why = format!(
+        "the Service {name} has no original target to revert to; these Services still route to \
+         this cluster: {}",
+        redirected.join(", ")
+    );
+    Ok((JobPhase::Failed, why))
 }
 
 /// Returns the target of a Service, or the reason why it cannot be redirected.

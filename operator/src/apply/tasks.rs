@@ -160,11 +160,11 @@ impl Applier<'_> {
                 result = Some(outcome?);
             }
             TaskStep::RedirectService(service) => {
-                let outcome = redirect(&self.api(), self.cluster, service).await;
+                let outcome = redirect(&self.api(), &self.api(), self.cluster, service).await;
                 result = Some(outcome.or_else(|error| fail_if_rejected(error.into()))?);
             }
             TaskStep::RevertService(service) => {
-                let outcome = revert(&self.api(), service).await;
+                let outcome = revert(&self.api(), self.cluster, service).await;
                 result = Some(outcome.or_else(|error| fail_if_rejected(error.into()))?);
             }
             TaskStep::CutOver => {

@@ -42,6 +42,21 @@ async fn etcd_service_can_be_redirected_and_reverted_until_cutover() {
         );
     }
     assert_eq!(pods.len(), 3);
+
+    // Naming the wrong Service must not suggest that the clients are back on etcd.
+    let mut other = service.clone();
+    other["metadata"]["name"] = json!("other");
+    harness.insert("services/other", other);
+    add_task(
+        &mut harness.world(),
+        "wrong",
+        json!({"revertService": {"service": "other"}}),
+    );
+    converge(&harness, "revert the wrong Service", |world| {
+        phase(world, "wrong") == "Failed"
+    })
+    .await;
+
     add_task(
         &mut harness.world(),
         "revert",
@@ -67,4 +82,36 @@ async fn etcd_service_can_be_redirected_and_reverted_until_cutover() {
         phase(world, "late") == "Failed"
     })
     .await;
+}
+
+#[tokio::test]
+async fn service_that_selects_another_mirror_keeps_its_way_back_to_etcd() {
+    let harness = three_member_cluster().await;
+    harness.spec()["bootstrap"] = json!({"mirror": {"endpoints": ["http://etcd:2379"]}});
+    let ports = json!([{"name": "client", "port": 2379, "targetPort": 2379}]);
+    let original = json!({"selector": {"app": "etcd"}, "ports": ports});
+    let annotations = json!({"metastore.io/original-target": original.to_string()});
+    let service = json!({
+        "metadata": {"name": "etcd", "namespace": "n", "annotations": annotations},
+        "spec": {"selector": {(names::CLUSTER_LABEL): "deleted"}, "ports": ports},
+    });
+    harness.insert("services/etcd", service);
+
+    for (task, operation, expected) in [
+        ("wrong", "revertService", "Failed"),
+        ("redirect", "redirectService", "Succeeded"),
+        ("revert", "revertService", "Succeeded"),
+    ] {
+        add_task(
+            &mut harness.world(),
+            task,
+            json!({operation: {"service": "etcd"}}),
+        );
+        harness.settle().await;
+        assert_eq!(phase(&harness.world(), task), expected, "{task}");
+    }
+    assert_eq!(
+        harness.get("services/etcd")["spec"]["selector"],
+        original["selector"]
+    );
 }
