@@ -105,9 +105,7 @@ pub async fn reconcile_once(
     let assignment = match assignment::sync(context, &namespace, &name, now).await {
         Ok(assignment) => assignment,
         Err(error) => {
-            return Err(
-                report_observation_failure(context, &key, &previous, error.into(), now).await,
-            );
+            return Err(report_observation_failure(context, &key, &previous, error, now).await);
         }
     };
     if let Some(other) = assignment
