@@ -31,6 +31,7 @@ use crate::kubernetes::{
     write_status, write_status_if_unchanged,
 };
 use crate::reconcile::observe_cluster;
+use crate::schedules::Restores;
 use crate::{controller, persisted_state};
 
 /// Fallback poll interval for a running Job, in case we miss its completion event.
@@ -151,6 +152,15 @@ pub async fn reconcile_backup_once(
             member,
         } => {
             let start = async {
+                // A schedule never expires a backup that is being restored, but a user may.
+                if *purpose == JobPurpose::Delete {
+                    let restores = Restores::read(context, &observed.namespace).await;
+                    let (restores, _) = restores.map_err(|error| error_text(&error))?;
+                    if restores.uses(backup) {
+                        return Err("a task or a new cluster is restoring this backup".to_owned());
+                    }
+                }
+
                 // `decide_backup` only starts a Job that `awaited_job` has named.
                 let inputs = job_inputs.as_ref().ok_or("the backup needs no Job")?;
                 let store = inputs.store.clone().map_err(|error| error.to_string())?;

@@ -72,8 +72,7 @@ struct Related {
     store: Result<BackupStore, BackupUnavailable>,
     /// The backups of all clusters and schedules.
     backups: Vec<MetaStoreBackup>,
-    /// The names and artifacts of the backups that are being restored.
-    restoring: Vec<String>,
+    restoring: Restores,
 }
 
 impl Related {
@@ -81,13 +80,49 @@ impl Related {
         let namespace = &schedule.namespace().unwrap_or_default();
         let all = ListParams::default();
         let backups = list_decodable(&context.api(namespace), &all).await?;
+        let (restoring, clusters) = Restores::read(context, namespace).await?;
+        let store = context
+            .backup_store(namespace, &schedule.spec.store_ref.name)
+            .await?;
+
+        let cluster = clusters
+            .into_iter()
+            .find(|it| it.name_any() == schedule.spec.cluster_ref.name);
+        Ok(Self {
+            cluster,
+            store,
+            backups,
+            restoring,
+        })
+    }
+
+    /// Whether the running cluster has taken the backup itself. Names are not enough to tell,
+    /// because a copy of the cluster, as in another Kubernetes cluster, has the same names. A copy
+    /// from volume snapshots even has the same cluster ID, but its backup objects have new UIDs.
+    fn is_own(&self, backup: &MetaStoreBackup) -> bool {
+        let cluster = self.cluster.as_ref();
+        let running = cluster.and_then(|it| it.status.as_ref()?.cluster_id.as_ref());
+        let source = backup.status.as_ref().and_then(|it| it.cluster_id.as_ref());
+
+        running.is_some()
+            && source == running
+            && artifact(backup).is_none_or(|path| is_uploaded_by(path, &uid_of(backup)))
+    }
+}
+
+/// The names and artifacts of the backups that are being restored in a namespace.
+pub(crate) struct Restores(Vec<String>);
+
+impl Restores {
+    /// Also returns the namespace's clusters, which it has to list anyway.
+    pub(crate) async fn read(
+        context: &Context,
+        namespace: &str,
+    ) -> kube::Result<(Self, Vec<MetaStoreCluster>)> {
         let (tasks, undecodable_tasks) =
             list_with_undecodable::<MetaStoreTask>(&context.client, namespace).await?;
         let (clusters, undecodable_clusters) =
             list_with_undecodable::<MetaStoreCluster>(&context.client, namespace).await?;
-        let store = context
-            .backup_store(namespace, &schedule.spec.store_ref.name)
-            .await?;
 
         let in_place = tasks
             .iter()
@@ -109,35 +144,13 @@ impl Related {
         });
         let undecodable = undecodable_tasks.iter().chain(&undecodable_clusters);
         let restoring = restoring.chain(undecodable.filter_map(backup_named_by));
-        let restoring = restoring.collect();
-
-        let cluster = clusters
-            .into_iter()
-            .find(|it| it.name_any() == schedule.spec.cluster_ref.name);
-        Ok(Self {
-            cluster,
-            store,
-            backups,
-            restoring,
-        })
+        Ok((Self(restoring.collect()), clusters))
     }
 
-    fn is_restoring(&self, backup: &MetaStoreBackup) -> bool {
+    /// Whether a restore still needs this backup's artifact.
+    pub(crate) fn uses(&self, backup: &MetaStoreBackup) -> bool {
         let mut names = artifact(backup).into_iter().chain(&backup.metadata.name);
-        names.any(|name| self.restoring.contains(name))
-    }
-
-    /// Whether the running cluster has taken the backup itself. Names are not enough to tell,
-    /// because a copy of the cluster, as in another Kubernetes cluster, has the same names. A copy
-    /// from volume snapshots even has the same cluster ID, but its backup objects have new UIDs.
-    fn is_own(&self, backup: &MetaStoreBackup) -> bool {
-        let cluster = self.cluster.as_ref();
-        let running = cluster.and_then(|it| it.status.as_ref()?.cluster_id.as_ref());
-        let source = backup.status.as_ref().and_then(|it| it.cluster_id.as_ref());
-
-        running.is_some()
-            && source == running
-            && artifact(backup).is_none_or(|path| is_uploaded_by(path, &uid_of(backup)))
+        names.any(|name| self.0.contains(name))
     }
 }
 
@@ -226,7 +239,7 @@ fn observe(schedule: &MetaStoreBackupSchedule, related: &Related) -> ScheduleObs
     ScheduleObservation {
         in_use: backups
             .clone()
-            .filter(|it| related.is_restoring(it) || may_come_back(it, Timestamp::now()))
+            .filter(|it| related.restoring.uses(it) || may_come_back(it, Timestamp::now()))
             .map(ResourceExt::name_any)
             .collect(),
         generation: schedule.metadata.generation.unwrap_or(0),
