@@ -9,7 +9,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ObjectMeta};
 use kube::{Client, ResourceExt, api::PostParams};
-use metastore_certificates::{TrustStore, Usage, VerifyError};
+use metastore_certificates::{ParseError, TrustStore, Usage, VerifyError, certified_key};
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{OperatorCa, names};
 use metastore_operator_core::CertificatesObservation;
@@ -93,6 +93,10 @@ impl LeafCertificate {
         else {
             return true;
         };
+        if key_error(secret).is_some() {
+            return true;
+        }
+
         let has_san = |name: &String| cert.names.contains(&normalize_name(name));
         let is_valid = cert.not_before <= now && cert.not_after >= renewal_horizon;
         let needs_renewal = !is_valid
@@ -193,6 +197,19 @@ pub(crate) async fn observe(
         }
 
         let cert = secret.as_ref().and_then(IssuedCertificate::read);
+        // Running members keep their old certificate, so the expiry of this one would mislead.
+        if cert.is_some()
+            && let Some(error) = secret.as_ref().and_then(key_error)
+        {
+            observed.is_ready = false;
+            let problem = format!(
+                "no member can start with tls.crt and tls.key of the Secret {}: {error}",
+                leaf.secret
+            );
+            observed.problem = Some((reasons::ISSUING.to_owned(), problem));
+            continue;
+        }
+
         // Require at least one SAN rather than specific names: user-provided certificates may use
         // their own naming scheme for members.
         match cert.filter(|cert| leaf.dns_names.is_empty() || !cert.names.is_empty()) {
@@ -228,6 +245,12 @@ pub(crate) async fn observe(
         observed.due.extend(ca_by_name.into_keys().cloned());
     }
     Ok(observed)
+}
+
+/// Returns why a member would reject the Secret's key for its certificate, if both are present.
+fn key_error(secret: &Secret) -> Option<ParseError> {
+    let data = secret.data.as_ref()?;
+    certified_key(&data.get("tls.crt")?.0, &data.get("tls.key")?.0).err()
 }
 
 /// Returns the Secret names of the built-in CAs that sign these certificates.

@@ -102,6 +102,20 @@ fn certificate_is_reissued_for_a_new_name_and_before_expiry() {
     });
 }
 
+#[test]
+fn certificate_with_the_key_of_another_is_reissued() {
+    with_cluster(0, |cluster| {
+        let ca = test_ca(cluster);
+        let mut secret = leaf_secret(&ca);
+        let other_key = leaf_secret(&ca).data.unwrap()["tls.key"].clone();
+        let data = secret.data.as_mut().unwrap();
+        data.insert("tls.key".into(), other_key);
+
+        let now = Timestamp::now();
+        assert!(leaf(&["c.n.svc"]).needs_issuing(Some(&secret), Some(&ca), now, now));
+    });
+}
+
 /// An older operator gave the shared client certificate a common name.
 #[test]
 fn certificate_with_another_common_name_is_reissued() {
