@@ -166,7 +166,9 @@ spec:
                     minLength: 1
                     type: string
                   backupRef:
-                    description: A completed MetaStoreBackup in the same namespace.
+                    description: >-
+                      A completed MetaStoreBackup of this cluster. For a backup of another cluster,
+                      use `source`.
                     nullable: true
                     properties:
                       name:

@@ -201,6 +201,10 @@ pub(crate) async fn observe(
         generation: object.metadata.generation.unwrap_or(0),
         is_deleting: object.metadata.deletion_timestamp.is_some(),
         has_finalizer: object.finalizers().iter().any(|name| name == FINALIZER),
+        // The garbage collector removes the owner references, and then its finalizer. The object was
+        // read before the StatefulSets, so one of the two signs is always visible.
+        is_orphaning_members: object.finalizers().iter().any(|name| name == "orphan")
+            || !orphaned_stateful_sets(sets).is_empty(),
         is_paused_by_annotation: object
             .annotations()
             .get(names::PAUSED_ANNOTATION)
@@ -213,7 +217,8 @@ pub(crate) async fn observe(
         unlabelled_members: unlabelled_members.clone(),
         member_list: list,
         alarms,
-        mirror,
+        is_not_a_mirror: mirror == Some(None),
+        mirror: mirror.flatten(),
         is_auth_enabled,
         login,
         root_secret_version: passwords.root_secret_version.clone(),

@@ -49,6 +49,7 @@ pub fn read(map: &ConfigMap) -> anyhow::Result<PersistedState> {
             .and_then(|data| data.get("restoredFrom"))
             .cloned(),
         good_spec_uid: text("goodSpecUID").unwrap_or_default(),
+        mirror_uid: text("mirrorUID").unwrap_or_default(),
         good_spec: text("goodSpec"),
         good_template: text("goodTemplate"),
         bad_template: json(map, "badTemplate")?,
@@ -125,6 +126,7 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         rebalance_attempts,
         restored_from,
         good_spec_uid,
+        mirror_uid,
         good_spec,
         good_template,
         bad_template,
@@ -160,6 +162,10 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         (
             "goodSpecUID",
             Some(good_spec_uid.clone()).filter(|uid| !uid.is_empty()),
+        ),
+        (
+            "mirrorUID",
+            Some(mirror_uid.clone()).filter(|uid| !uid.is_empty()),
         ),
         ("goodSpec", good_spec.clone()),
         ("goodTemplate", good_template.clone()),

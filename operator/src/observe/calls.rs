@@ -251,12 +251,13 @@ pub(crate) async fn list_members_and_alarms(
     (None, status_alarms)
 }
 
-/// Returns the mirror status, if the cluster is or was mirroring etcd.
+/// Asks the leader of a cluster that is configured as a mirror, or is one. Returns `None` without a
+/// response, and `Some(None)` if the leader responds that its data is not that of a mirror.
 pub(crate) async fn mirror_status(
     cluster: &Cluster<'_>,
     members: &[MemberObservation],
     clients: &BTreeMap<String, MemberClient>,
-) -> Option<MirrorStatus> {
+) -> Option<Option<MirrorStatus>> {
     let leader = members.iter().find_map(|member| {
         let response = member.probe.response()?;
         (response.leader_id == response.member_id).then_some((member, response))
@@ -265,10 +266,5 @@ pub(crate) async fn mirror_status(
     if cluster.spec.bootstrap.mirror.is_none() && !response.is_mirroring {
         return None;
     }
-    clients
-        .get(&leader.name)?
-        .mirror_status()
-        .await
-        .ok()
-        .flatten()
+    clients.get(&leader.name)?.mirror_status().await.ok()
 }

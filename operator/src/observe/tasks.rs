@@ -5,8 +5,8 @@ use kube::api::{Api, ListParams};
 use kube::core::DeserializeGuard;
 use metastore_operator_api::{JobPhase, MetaStoreBackup, MetaStoreTask, conditions};
 use metastore_operator_core::{
-    JobPurpose, JobReport, JobState, PersistedState, RestoreObservation, TaskObservation,
-    is_duplicate_task,
+    BackupUnavailable, JobPurpose, JobReport, JobState, PersistedState, RestoreObservation,
+    TaskObservation, is_duplicate_task,
 };
 use metastore_operator_resources::{Cluster, claim};
 
@@ -125,10 +125,23 @@ pub(crate) async fn observe_restore(
         .await?
     };
 
+    // `acceptDataLoss` confirms only the target. A backup's name need not reveal its cluster, so
+    // picking the wrong one from a list is easy.
+    let mut source = source.await?;
+    if let Some(reference) = &request.backup_ref
+        && let Some(DeserializeGuard(Ok(backup))) = backups.get_opt(&reference.name).await?
+        && backup.spec.cluster_ref.name != cluster.name
+    {
+        source = Err(BackupUnavailable::OtherCluster {
+            name: reference.name.clone(),
+            cluster: backup.spec.cluster_ref.name,
+        });
+    }
+
     let claim = claim(cluster, &format!("{}-new", cluster.name));
     Ok(Some(RestoreObservation {
         task: task.name.clone(),
-        source: source.await?,
+        source,
         test_restore,
         claim_rejection: dry_run_error(client, &claim).await,
         safety_backup: backup.map(|backup| match backup.0 {

@@ -194,7 +194,7 @@ pub struct RestoreInPlaceTask {
     /// after the backup.
     #[schemars(length(min = 1, max = 32))]
     pub accept_data_loss: String,
-    /// A completed MetaStoreBackup in the same namespace.
+    /// A completed MetaStoreBackup of this cluster. For a backup of another cluster, use `source`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<LocalReference>,
     /// An artifact (a backup's snapshot file) or a history archive in a backup store. No

@@ -7,8 +7,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{NodeSelector, Taint};
 use metastore_operator_api::{
-    BackupSummary, ClusterSpec, ClusterStatus, JobPhase, MemberStatus, MirrorStatus, RestoreSource,
-    TaskSpec, TaskStatus,
+    BackupSummary, ClusterSpec, ClusterStatus, JobPhase, MemberStatus, MirrorPhase, MirrorStatus,
+    RestoreSource, TaskSpec, TaskStatus,
 };
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -37,6 +37,8 @@ pub struct Observation {
     pub is_deleting: bool,
     /// The MetaStoreCluster has the operator's finalizer.
     pub has_finalizer: bool,
+    /// The members will outlive the object, because it is deleted with `--cascade=orphan`.
+    pub is_orphaning_members: bool,
     /// The pause annotation is set.
     pub is_paused_by_annotation: bool,
     /// Reason and message if a setting cannot take effect, while the rest of the spec does.
@@ -75,6 +77,9 @@ pub struct Observation {
     pub alarms: Vec<Alarm>,
     /// The state of the live migration. `None` if there is none, or it is unknown.
     pub mirror: Option<MirrorStatus>,
+    /// Whether the leader has responded that the cluster is not a mirror and has not cut over,
+    /// although the spec configures a mirror. That is the case after a restore, for example.
+    pub is_not_a_mirror: bool,
     /// Whether authentication is enabled, or `None` if unknown.
     pub is_auth_enabled: Option<bool>,
     /// Which logins the members accept.
@@ -169,6 +174,14 @@ impl Observation {
         self.responses().any(|response| response.is_mirroring)
     }
 
+    /// Returns the mirror status that the leader reports, or else the last one that still holds.
+    pub fn last_known_mirror(&self) -> Option<&MirrorStatus> {
+        let previous = self.previous_status.mirror.as_ref();
+        let previous =
+            previous.filter(|it| !self.is_not_a_mirror || it.phase == MirrorPhase::Authoritative);
+        self.mirror.as_ref().or(previous)
+    }
+
     /// Returns the first active alarm of this kind.
     pub fn alarm(&self, kind: AlarmKind) -> Option<&Alarm> {
         self.alarms.iter().find(|alarm| alarm.kind == kind)
@@ -239,6 +252,8 @@ pub struct PersistedState {
     pub restored_from: Option<String>,
     /// UID of the MetaStoreCluster that `good_spec` is from. The data matches its `bootstrap`.
     pub good_spec_uid: String,
+    /// UID of the last MetaStoreCluster under which the members were seen mirroring.
+    pub mirror_uid: String,
     /// The last known good spec, serialized: all members were serving with it.
     pub good_spec: Option<String>,
     /// The last known good member template, serialized.
@@ -283,6 +298,17 @@ pub enum BackupUnavailable {
     /// The named MetaStoreBackup is marked as expired, so its artifact may disappear at any time.
     #[error("the backup {0} has expired, and is being deleted")]
     Expired(String),
+    /// An in-place restore names a MetaStoreBackup of another cluster.
+    #[error(
+        "the backup {name} is of another cluster, {cluster}. To restore it here anyway, name its \
+         store and artifact in `source` instead of using `backupRef`"
+    )]
+    OtherCluster {
+        /// Name of the backup.
+        name: String,
+        /// The cluster that it was taken from.
+        cluster: String,
+    },
     /// The named MetaStoreBackupStore does not exist.
     #[error("there is no MetaStoreBackupStore {0}")]
     StoreNotFound(String),

@@ -20,6 +20,11 @@ pub fn change_state(
     observed: &Observation,
     now: Timestamp,
 ) -> PersistedState {
+    // This needs no update of its own, because a mirror records its spec and its tasks anyway.
+    if observed.is_mirroring() {
+        persisted.mirror_uid.clone_from(&observed.uid);
+    }
+
     match change {
         StateUpdate::RecordClusterId(id) => record_cluster_id(&mut persisted, *id, observed),
         StateUpdate::ReplaceSeed(seed) => {

@@ -1,9 +1,10 @@
 //! Validates a spec beyond what the API server checks against the CRD.
 
 use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{ClusterSpec, names};
+use metastore_operator_api::{ClientTlsMode, ClusterSpec, names};
 
 use crate::capacity::{FULL_PERCENT, capacity};
+use crate::effective_spec::good_spec;
 use crate::observation::{MemberPhase, Observation};
 use crate::schedule::Schedule;
 use crate::user::MAX_PASSWORD_BYTES;
@@ -26,6 +27,9 @@ pub(crate) fn spec_rejection(
     }
     if let Some(message) = unfinished_restore_error(spec, observed) {
         return reject(reasons::INVALID_SPEC, message);
+    }
+    if let Some(message) = inherited_data_error(spec, observed) {
+        return reject(reasons::INVALID_SPEC, message.to_owned());
     }
     let issuer = spec.tls.issuer.as_ref();
     if issuer.is_some_and(|issuer| issuer.cert_manager.is_some()) && !observed.has_cert_manager {
@@ -124,6 +128,32 @@ fn bootstrap_backup_error(
     Some((reasons::INVALID_SPEC, message))
 }
 
+/// Returns an error if the spec does not fit the data that an earlier MetaStoreCluster of the same
+/// name has left, as after `helm uninstall` and a `helm install` with forgotten values.
+fn inherited_data_error(spec: &ClusterSpec, observed: &Observation) -> Option<&'static str> {
+    let persisted = observed.persisted.as_ref();
+    let earlier = good_spec(persisted.filter(|it| it.good_spec_uid != observed.uid)?)?;
+
+    if spec.bootstrap.mirror.is_some() && earlier.bootstrap.mirror.is_none() {
+        return Some(
+            "data from an earlier cluster with this name still exists, and would be served instead \
+             of the source's. Give this mirror another name",
+        );
+    }
+    if earlier.auth.enabled && !spec.auth.enabled {
+        return Some(
+            "the data of an earlier cluster with this name requires authentication: set \
+             auth.enabled. You can disable it again once the cluster is ready",
+        );
+    }
+    let drops_tls = earlier.tls.client.mode == ClientTlsMode::Required
+        && spec.tls.client.mode == ClientTlsMode::Disabled;
+    drops_tls.then_some(
+        "the data of an earlier cluster with this name requires TLS: set tls.client.mode to \
+         Permissive, and then to the mode that you want",
+    )
+}
+
 /// Returns an error if the spec lowers the quota so far that the store would be full.
 fn quota_error(observed: &Observation) -> Option<String> {
     let current = capacity(observed)?;
@@ -169,7 +199,10 @@ fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Optio
 }
 
 fn version_change_error(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
-    if !spec.image.digest.is_empty() {
+    // Until the first member has served, its tag may be a typo that has never run.
+    let persisted = observed.persisted.as_ref();
+    let is_new = persisted.is_some_and(|it| it.cluster_id.is_none() && it.restore.is_none());
+    if is_new || !spec.image.digest.is_empty() {
         return None;
     }
 

@@ -79,10 +79,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
         ),
         members,
         operation: operation(context, why),
-        mirror: observed
-            .mirror
-            .clone()
-            .or(observed.previous_status.mirror.clone()),
+        mirror: observed.last_known_mirror().cloned(),
         capacity: capacity(observed),
         alarms: alarms(observed),
         backup: observed.backups.last_verified.clone(),

@@ -103,6 +103,11 @@ pub(crate) fn action_warning(context: &Context<'_>, action: &Action) -> Option<W
         Action::ApplySharedObjects | Action::SignCertificates => {
             (reasons::CA_REGENERATED, lost_ca(context)?)
         }
+        // Leaving the field out, as a `helm upgrade` with forgotten values does, is enough for this.
+        Action::DisableAuth => (
+            reasons::AUTH_DISABLED,
+            "auth.enabled is not set, so every client may now read and write all keys".to_owned(),
+        ),
         Action::Task {
             name,
             step: TaskStep::Finish { phase, result } | TaskStep::FinishUndo { phase, result, .. },

@@ -400,3 +400,43 @@ async fn backup_is_not_verified_while_its_artifact_is_gone() {
         ]
     );
 }
+
+#[tokio::test]
+async fn backup_of_another_cluster_is_not_restored_by_name() {
+    let harness = three_member_cluster().await;
+    add_backup(&harness, "b", 0);
+    harness.world().object_mut("metastorebackups/b")["spec"]["clusterRef"]["name"] = json!("other");
+
+    let restore = json!({"backupRef": {"name": "b"}, "acceptDataLoss": "7777"});
+    add_task(
+        &mut harness.world(),
+        "t",
+        json!({"restoreInPlace": restore}),
+    );
+    harness.settle().await;
+
+    let status = harness.get("metastoretasks/t")["status"].to_string();
+    assert!(status.contains("is of another cluster, other"), "{status}");
+}
+
+#[tokio::test]
+async fn backup_that_is_expired_by_hand_outlasts_its_restore() {
+    let harness = three_member_cluster().await;
+    add_backup(&harness, "b", 0);
+    let restore = json!({"backupRef": {"name": "b"}, "acceptDataLoss": "7777"});
+    add_task(
+        &mut harness.world(),
+        "t",
+        json!({"restoreInPlace": restore}),
+    );
+    harness.world().object_mut("metastorebackups/b")["metadata"]["annotations"] =
+        json!({(names::EXPIRED_ANNOTATION): "true"});
+
+    let backup = reconcile_backup(&harness).await;
+    assert_eq!(condition(&backup, "Deleted"), "False JobPending");
+    assert_eq!(harness.paths("jobs"), [""; 0]);
+
+    harness.world().objects.remove("metastoretasks/t");
+    reconcile_backup(&harness).await;
+    assert_eq!(harness.paths("jobs"), ["jobs/b-delete"]);
+}

@@ -469,6 +469,38 @@ async fn only_operator_owned_secrets_are_deleted_with_the_data() {
     assert_eq!(harness.get("secrets/c-ca")["data"]["tls.key"], "eA==");
 }
 
+#[tokio::test]
+async fn config_map_of_another_application_is_neither_changed_nor_deleted() {
+    let harness = three_member_cluster().await;
+    let foreign = json!({"metadata": {"name": "c-identity"}, "data": {"OIDC_URL": "https://a"}});
+    harness.insert("configmaps/c-identity", foreign.clone());
+    delete_cluster_with_data(&mut harness.world());
+
+    assert!(harness.try_pass().await.unwrap().is_err());
+    harness.assert_status_contains("the ConfigMap c-identity was not created by the operator");
+    assert_eq!(harness.get("configmaps/c-identity"), foreign);
+}
+
+#[tokio::test]
+async fn orphaning_deletion_keeps_the_data_whatever_the_policy() {
+    for has_garbage_collector_finished in [false, true] {
+        let harness = three_member_cluster().await;
+        delete_cluster_with_data(&mut harness.world());
+        for (path, object) in &mut harness.world().objects {
+            let metadata = &mut object["metadata"];
+            if has_garbage_collector_finished && path.starts_with("statefulsets/") {
+                metadata["ownerReferences"] = json!([]);
+            } else if !has_garbage_collector_finished && path == "metastoreclusters/c" {
+                metadata["finalizers"] = json!(["metastore.io/delete-data", "orphan"]);
+            }
+        }
+
+        harness.settle().await;
+        assert_eq!(harness.paths("persistentvolumeclaims").len(), 3);
+        assert!(!harness.get("configmaps/c-identity").is_null());
+    }
+}
+
 /// All CRDs are uninstalled together, and those without objects disappear first.
 #[tokio::test]
 async fn cluster_can_be_deleted_after_other_crds_are_removed() {

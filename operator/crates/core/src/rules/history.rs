@@ -1,8 +1,6 @@
 //! Undo Jobs and the daily test restore of the history archive. Neither waits for membership
 //! changes or restarts.
 
-use std::time::Duration;
-
 use metastore_operator_api::{JobPhase, UndoStatus, UndoTask};
 
 use crate::action::{Action, TaskStep};
@@ -10,11 +8,8 @@ use crate::classify::ClusterHealth;
 use crate::history::{is_archive_current, is_test_restore_due};
 use crate::job::{JobReport, JobState};
 use crate::observation::TaskObservation;
+use crate::rules::tasks::is_overdue;
 use crate::step::{Context, Step};
-
-/// How long an undo may wait to start. After that, the data may no longer be what the user
-/// expected.
-const START_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Runs one step of an undo. Completion of the undo Job triggers the next reconcile.
 pub(crate) fn run_undo(context: &Context<'_>) -> Option<Step> {
@@ -47,9 +42,6 @@ fn undo_step(
         has_changed.then_some((TaskStep::ReportProgress(result), "reporting progress"))
     };
 
-    let is_overdue = task
-        .created_at
-        .is_some_and(|time| context.has_elapsed(time, START_TIMEOUT));
     let is_expired = undo
         .expires_at
         .as_ref()
@@ -59,7 +51,7 @@ fn undo_step(
         JobState::Missing if is_pending && is_expired => {
             fail("the undo expired before it could start, and has written nothing".into())
         }
-        JobState::Missing if is_pending && is_overdue => {
+        JobState::Missing if is_overdue(context, task) => {
             fail("the undo could not start within an hour, and has written nothing".into())
         }
         JobState::Missing if is_pending && context.observed.history.missing_store.is_some() => {

@@ -10,6 +10,7 @@ use crate::member_facts::{is_claim_terminating, is_pod_current};
 use crate::observation::{LoginState, MemberObservation};
 use crate::queries::prefer_follower;
 use crate::rules::recovery::recovery_tasks;
+use crate::rules::rollout::has_certificates;
 use crate::step::{Context, Scope, Step, UNREACHABLE_MESSAGE};
 use crate::timeouts::RESTART_TIMEOUT;
 
@@ -20,11 +21,16 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
     let deletes_data = context.spec.deletion.policy == RetainPolicy::Delete;
     let set_finalizer = |present| Action::SetFinalizer { present };
 
-    // Whether existing data matches `bootstrap.restore` is known only once the backup is found.
-    let may_yet_be_rejected = matches!(observed.bootstrap_artifact, Some(Err(_)))
-        && context.persisted.good_spec_uid != observed.uid;
+    // A rollback hides the rejection, and may be to the spec of an earlier cluster. Whether existing
+    // data matches `bootstrap.restore` is known only once the backup is found.
+    let was_never_accepted = context.persisted.good_spec_uid != observed.uid
+        && (observed.rollback.is_some() || matches!(observed.bootstrap_artifact, Some(Err(_))));
 
     Some(match (observed.is_deleting, observed.has_finalizer) {
+        (true, true) if observed.is_orphaning_members => Step::act(
+            set_finalizer(false),
+            "the cluster is being deleted, but its members keep running: keeping its data",
+        ),
         (true, true) if deletes_data => Step::act(
             Action::DeleteData,
             "the cluster is being deleted, and deletion.policy is Delete: deleting its data",
@@ -41,7 +47,7 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
         // existing volumes may have been retained from an earlier cluster with the same name, and
         // the rejection may advise deleting this object. The finalizer would then delete that
         // earlier cluster's data.
-        (false, false) if context.rejection.is_some() || may_yet_be_rejected => return None,
+        (false, false) if context.rejection.is_some() || was_never_accepted => return None,
         (false, present) if present != deletes_data => Step::act(
             set_finalizer(deletes_data),
             "the cluster needs the finalizer only while deletion.policy is Delete",
@@ -141,14 +147,29 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
         let why = "the members reject all logins: a member will restart once the storage repair \
             has finished";
         Step::hold(Scope::Cluster, why)
+    } else if !has_certificates(observed) {
+        let why = "the members reject all logins: a member will restart once its certificates are \
+            usable";
+        Step::hold(Scope::Cluster, why)
     } else {
         let is_ready = |m: &&MemberObservation| m.pod.as_ref().is_some_and(|pod| pod.is_ready);
-        let name = prefer_follower(observed, observed.members.iter().filter(is_ready))?
-            .name
-            .clone();
-        let why = "the members reject all logins: restarting a member to reset the root password \
-            from its Secret";
-        Step::act(Action::ResetRootPassword { name }, why)
+        let (doomed, restartable): (Vec<_>, Vec<_>) = (observed.members.iter())
+            .filter(is_ready)
+            .partition(|member| is_claim_terminating(member));
+
+        if let Some(member) = prefer_follower(observed, restartable.into_iter()) {
+            let name = member.name.clone();
+            let why = "the members reject all logins: restarting a member to reset the root \
+                password from its Secret";
+            Step::act(Action::ResetRootPassword { name }, why)
+        } else if doomed.is_empty() {
+            return None;
+        } else {
+            let why = "the members reject all logins, and their PVCs were deleted, so a restart \
+                would lose their data. Do not delete the Pods. Put the previous password back into \
+                the root Secret, and the operator will move the data to new volumes";
+            Step::hold(Scope::Cluster, why)
+        }
     };
     Some(step.degraded(reasons::PASSWORD_REJECTED))
 }

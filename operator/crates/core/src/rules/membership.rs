@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use metastore_operator_api::MemberState;
-use metastore_operator_api::conditions::{MEMBERS_SPREAD, reasons};
+use metastore_operator_api::conditions::{CERTIFICATES_READY, MEMBERS_SPREAD, reasons};
 
 use crate::action::{Action, StartMode, StateUpdate};
 use crate::classify::{ClusterHealth, list_entry_of, listed_name, observed_member, voters};
@@ -17,6 +17,7 @@ use crate::queries::{
     is_under_replacement_limit, list_entry_by_name, may_remove, member_add_reason, peer_url,
     prefer_follower, should_delete_claims, slow_reason, transfer_leadership, with_down_reason,
 };
+use crate::rules::rollout::has_certificates;
 use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
 use crate::topology::{
@@ -256,7 +257,8 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
 
     let mut removable = voters(observed)
         .into_iter()
-        .filter(|voter| may_remove(context, voter));
+        .filter(|voter| may_remove(context, voter))
+        .filter(|voter| !may_be_down_for_certificates(context, voter));
     let (voter, why) =
         removable.find_map(|voter| Some((voter, failure_reason(context, voter)?)))?;
     let name = name_or_unknown(observed, voter);
@@ -282,6 +284,40 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
         return Some(step.degraded(reasons::REPLACEMENT_RATE_LIMITED));
     };
     Some(step.member_operation(reasons::REPLACING_MEMBER, name))
+}
+
+/// Whether missing, broken or expired certificates may be all that keeps a member down. Its volume
+/// is then intact, and a replacement would fail too. Once the certificates are repaired, the member
+/// gets `unhealthyAfter` again, because the kubelet needs time to update the files and restart it.
+fn may_be_down_for_certificates(context: &Context<'_>, voter: &ListedMember) -> bool {
+    let observed = context.observed;
+    if !observed.certificates.is_enabled {
+        return false;
+    }
+
+    let previous = &observed.previous_status;
+    let previous_expiry = (previous.certificates.as_ref()).and_then(|it| it.next_expiry.as_ref());
+    let expiries = [
+        observed.certificates.next_expiry,
+        previous_expiry.map(|time| time.0),
+    ];
+    let has_expired = expiries.into_iter().flatten().any(|it| it <= context.now);
+    if has_expired || !has_certificates(observed) {
+        return true;
+    }
+
+    let mut all = previous.conditions.iter();
+    let Some(ready) = all.find(|it| it.type_ == CERTIFICATES_READY) else {
+        return false;
+    };
+    if ready.status != "True" {
+        return [reasons::ISSUING, reasons::NAME_CONFLICT].contains(&ready.reason.as_str());
+    }
+    let repaired_at = ready.last_transition_time.0;
+    let member = observed_member(observed, voter);
+    let failing_since = member.and_then(|member| context.health_of(member).failing_since);
+    failing_since.is_some_and(|since| since < repaired_at)
+        && !context.has_elapsed(repaired_at, context.timeouts.unhealthy_after)
 }
 
 /// Whether all members are serving and no membership change is in progress.

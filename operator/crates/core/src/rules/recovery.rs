@@ -15,6 +15,7 @@ use crate::queries::{
     has_lost_volume, is_under_replacement_limit, list_entry_by_name, may_remove, with_down_reason,
 };
 use crate::rules::rollout::restart_failed_member;
+use crate::rules::tasks::is_overdue;
 use crate::step::{Context, Scope, Step};
 
 /// After this long, a quorum loss is no longer treated as transient.
@@ -61,8 +62,13 @@ fn non_survivors<'a>(
 /// Stops all members except the survivor. Returns `None` once their Pods are gone.
 pub(crate) fn stop_members(observed: &Observation, survivor: Option<&str>) -> Option<Step> {
     if let Some(other) = non_survivors(observed, survivor).find(|m| m.desired_replicas != 0) {
+        let volume = if is_claim_terminating(other) {
+            "its PVC was deleted, so its volume goes too"
+        } else {
+            "its volume is kept"
+        };
         let why = format!(
-            "stopping {} before deleting its StatefulSet; its volume is kept",
+            "stopping {} before deleting its StatefulSet; {volume}",
             other.name
         );
         return Some(Step::act(Action::scale(&other.name, 0), why));
@@ -234,6 +240,11 @@ fn begin_recovery(
             "the task is rejected",
         );
     }
+    if is_overdue(context, task) {
+        let result = "the recovery could not start within an hour, and has changed nothing";
+        let action = Action::finish_task(&task.name, JobPhase::Failed, result.to_owned());
+        return Step::act(action, "the task has waited too long");
+    }
     if task.status.phase == JobPhase::Pending && may_be_starting(context) {
         let why = "the quorum may still return: waiting a minute before starting the recovery";
         return Step::hold(Scope::Cluster, why);
@@ -300,6 +311,17 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
     }
 
     let better = better_survivor(context, survivor)?;
+    if context
+        .observed
+        .member(better)
+        .is_some_and(is_claim_terminating)
+    {
+        return Some(format!(
+            "{better} has newer data than {name}, but its PVC was deleted, so it cannot restart. \
+             Save a snapshot of {better} while it is running, and restore that. To give up its data \
+             instead, delete its Pod and try again"
+        ));
+    }
     if context.health_of(survivor).damage.is_some() {
         return Some(format!(
             "the storage of {name} is damaged: choose {better} as the survivor"

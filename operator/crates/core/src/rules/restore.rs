@@ -1,7 +1,7 @@
 //! In-place restore: replacing a cluster's data with a backup, under the same name.
 
 use metastore_operator_api::conditions::{self, reasons};
-use metastore_operator_api::{DEFAULT_BUMP_REVISION, JobPhase, names};
+use metastore_operator_api::{DEFAULT_BUMP_REVISION, JobPhase, MirrorPhase, names};
 
 use crate::action::{Action, StateUpdate, TaskStep};
 use crate::classify::ClusterHealth;
@@ -10,6 +10,7 @@ use crate::job::JobState;
 use crate::member_facts::is_pod_current;
 use crate::observation::{LoginState, MemberObservation, MemberPhase, Observation, RestoreRecord};
 use crate::rules::recovery::{QUORUM_LOSS_TIMEOUT, may_be_starting, retire_members, stop_members};
+use crate::rules::tasks::is_overdue;
 use crate::step::{Context, Scope, Step};
 
 /// Restores a backup in place: test-restores it, takes a safety backup, deletes all members
@@ -85,6 +86,29 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
     if request.accept_data_loss != format!("{cluster_id:x}") {
         let result = format!("acceptDataLoss must be the id of the cluster, {cluster_id:x}");
         return finish_task(JobPhase::Rejected, result);
+    }
+
+    if is_overdue(context, task) {
+        let result = "the restore could not start within an hour, and has changed nothing";
+        return finish_task(JobPhase::Failed, result.to_owned());
+    }
+
+    // The restored cluster would accept writes of its own, while its source does too.
+    let mirror = observed.last_known_mirror();
+    if record.is_none()
+        && (observed.is_mirroring()
+            || mirror.is_some_and(|mirror| mirror.phase != MirrorPhase::Authoritative))
+    {
+        let result = "this cluster is a mirror, and a restore would make it a second writable \
+            cluster beside its source. Cut over first, or restore into a new cluster if the source is lost";
+        return finish_task(JobPhase::Rejected, result.to_owned());
+    }
+    let is_configured_as_mirror = context.spec.bootstrap.mirror.is_some();
+    if record.is_none() && is_configured_as_mirror && mirror.is_none() && !observed.is_not_a_mirror
+    {
+        let result = "it is unknown whether this mirror has cut over. If it has, create the \
+            MetaStoreCluster again without bootstrap.mirror, or restore into a new cluster";
+        return finish_task(JobPhase::Rejected, result.to_owned());
     }
 
     let source = match &restore.source {

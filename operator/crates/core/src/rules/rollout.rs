@@ -32,7 +32,7 @@ pub(crate) fn update_failed_member(context: &Context<'_>) -> Option<Step> {
 }
 
 /// A member that starts without its certificate exits immediately.
-fn has_certificates(observed: &Observation) -> bool {
+pub(crate) fn has_certificates(observed: &Observation) -> bool {
     !observed.certificates.is_enabled || observed.certificates.is_ready
 }
 

@@ -20,6 +20,16 @@ const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// cached for 30 s.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// How long an undo, a restore or a quorum recovery may wait to start, for example while the
+/// cluster is paused. After that, the data may no longer be what the user agreed to lose.
+const START_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Whether a task that discards data has waited too long to start, and so must not start any more.
+pub(crate) fn is_overdue(context: &Context<'_>, task: &TaskObservation) -> bool {
+    let has_expired = |created_at| context.has_elapsed(created_at, START_TIMEOUT);
+    task.status.phase == JobPhase::Pending && task.created_at.is_some_and(has_expired)
+}
+
 /// Enables or disables authentication to match the spec.
 pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
     if context.health != ClusterHealth::Healthy || context.observed.is_mirroring() {
@@ -96,17 +106,18 @@ pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
 /// Returns why a task is still Pending, based on its cluster's status. `None` if it will start on
 /// the next pass.
 pub fn task_wait_reason(spec: &TaskSpec, cluster: &ClusterStatus) -> Option<String> {
-    // These tasks need no quorum.
-    if spec.recover_quorum.is_some() || spec.restore_in_place.is_some() {
-        return None;
-    }
     let message_if = |kind: &str, statuses: &[&str]| {
         let mut all = cluster.conditions.iter();
         let condition = all.find(|c| c.type_ == kind && statuses.contains(&c.status.as_str()))?;
         Some(condition.message.clone())
     };
-    let blocker = message_if(conditions::PAUSED, &["True"])
-        .or_else(|| message_if(conditions::AVAILABLE, &["False", "Unknown"]));
+    let pause = message_if(conditions::PAUSED, &["True"]);
+
+    // These tasks need no quorum.
+    if spec.recover_quorum.is_some() || spec.restore_in_place.is_some() {
+        return pause;
+    }
+    let blocker = pause.or_else(|| message_if(conditions::AVAILABLE, &["False", "Unknown"]));
 
     // An undo needs only a quorum.
     if blocker.is_some() || spec.undo.is_some() {
@@ -188,12 +199,21 @@ pub(crate) fn run_urgent_migration_task(context: &Context<'_>) -> Option<Step> {
 fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<Step> {
     let observed = context.observed;
     let spec = &task.spec;
-    if context.spec.bootstrap.mirror.is_none() && !observed.is_mirroring() {
+    let is_configured = context.spec.bootstrap.mirror.is_some() || observed.is_mirroring();
+    if !is_configured || observed.is_not_a_mirror {
         return Some(finish(
             task,
             JobPhase::Failed,
             "this cluster is not mirroring another one",
         ));
+    }
+
+    // The operator cannot log in, and would disable authentication after the cutover if it could.
+    let lacks_password = observed.is_auth_enabled == Some(true) && !context.spec.auth.enabled;
+    if lacks_password && (spec.revert_service.is_none() || observed.mirror.is_none()) {
+        let why = "the source cluster uses authentication: set auth.enabled, and name its root \
+            password in auth.rootSecretRef";
+        return Some(finish(task, JobPhase::Failed, why));
     }
 
     // A rollback may still be aborted, so wait until it is known which cluster is authoritative.
@@ -202,6 +222,14 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
         .as_ref()
         .filter(|mirror| mirror.phase != MirrorPhase::RollingBack)?;
     let is_authoritative = mirror.phase == MirrorPhase::Authoritative;
+
+    // The volumes may be left from a rehearsal, and have nothing to do with today's source.
+    if is_authoritative && context.persisted.mirror_uid != observed.uid {
+        let why = "this MetaStoreCluster has never mirrored its source: it has the data of an \
+            earlier one with the same name, which had already cut over. For a new migration, choose \
+            another name";
+        return Some(finish(task, JobPhase::Failed, why));
+    }
 
     if let Some(request) = &spec.redirect_service {
         if !is_authoritative && let Some(problem) = &mirror.message {

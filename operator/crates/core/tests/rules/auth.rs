@@ -169,3 +169,18 @@ fn failed_password_reset_is_repeated_on_the_same_member() {
         assert_waits(&spec, &observed);
     }
 }
+
+#[test]
+fn password_reset_never_restarts_a_member_whose_pvc_was_deleted() {
+    let (spec, mut observed) = healthy_cluster(3);
+    observed.login = LoginState::Rejected;
+    for member in &mut observed.members[1..] {
+        member.claim.as_mut().unwrap().is_deleting = true;
+    }
+    let reset = Action::ResetRootPassword { name: "m1".into() };
+    assert_eq!(next_action(&spec, &observed), reset);
+
+    observed.members[0].claim.as_mut().unwrap().is_deleting = true;
+    let decision = assert_waits(&spec, &observed);
+    assert!(decision.why.contains("previous password"), "{decision:?}");
+}

@@ -316,3 +316,72 @@ fn external_changes_to_a_member_are_reverted() {
         assert_eq!(next_action(&spec, &observed), scale);
     }
 }
+
+#[test]
+fn rollback_to_a_predecessors_spec_does_not_count_as_acceptance() {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    spec.deletion.policy = RetainPolicy::Delete;
+    observed.rollback = Some(("SecretNotFound".into(), "there is no Secret".into()));
+    let add_finalizer = Action::SetFinalizer { present: true };
+    assert_eq!(next_action(&spec, &observed), add_finalizer);
+
+    observed.uid = "recreated".into();
+    assert_ne!(next_action(&spec, &observed), add_finalizer);
+}
+
+#[test]
+fn members_that_outlive_their_cluster_keep_their_data() {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    spec.deletion.policy = RetainPolicy::Delete;
+    observed.is_deleting = true;
+    observed.has_finalizer = true;
+    observed.is_orphaning_members = true;
+    let remove_finalizer = Action::SetFinalizer { present: false };
+    assert_eq!(next_action(&spec, &observed), remove_finalizer);
+}
+
+#[test]
+fn mistyped_version_of_a_new_cluster_can_be_corrected() {
+    let (mut spec, mut observed) = healthy_cluster(1);
+    spec.version = Some("0.1.0".into());
+    observed.members[0].pod.as_mut().unwrap().image_tag = Some("3.6.0".into());
+    let accepted =
+        |observed: &_| condition_of(&decide(&spec, observed, now()), "Accepted").0 == "True";
+    assert!(!accepted(&observed));
+
+    observed.persisted.as_mut().unwrap().cluster_id = None;
+    assert!(accepted(&observed));
+}
+
+#[test]
+fn recreated_cluster_neither_exposes_nor_mistakes_its_predecessors_data() {
+    type Change = fn(&mut ClusterSpec, &mut ClusterSpec);
+    let cases: [(Change, &str); 3] = [
+        (
+            |earlier, _| earlier.auth.enabled = true,
+            "requires authentication",
+        ),
+        (
+            |earlier, _| earlier.tls.client.mode = metastore_operator_api::ClientTlsMode::Required,
+            "requires TLS",
+        ),
+        (
+            |_, new| new.bootstrap.mirror = Some(MirrorBootstrap::default()),
+            "instead of the source's",
+        ),
+    ];
+    for (change, message) in cases {
+        let (mut spec, mut observed) = healthy_cluster(3);
+        let mut earlier = spec.clone();
+        change(&mut earlier, &mut spec);
+        observed.persisted.as_mut().unwrap().good_spec = serde_json::to_string(&earlier).ok();
+        assert_eq!(
+            condition_of(&decide(&spec, &observed, now()), "Accepted").0,
+            "True"
+        );
+
+        observed.uid = "recreated".into();
+        let decision = assert_waits(&spec, &observed);
+        assert!(decision.why.contains(message), "{}", decision.why);
+    }
+}

@@ -293,3 +293,122 @@ fn corrected_template_reaches_a_survivor_that_cannot_start() {
     let retry = Action::ForceNewCluster { name: "m1".into() };
     assert_eq!(next_action(&spec, &observed), retry);
 }
+
+/// A healthy cluster with a new task that restores it in place.
+fn with_restore_task() -> (ClusterSpec, Observation) {
+    let (spec, mut observed) = healthy_cluster(3);
+    let task = task(TaskSpec {
+        restore_in_place: Some(RestoreInPlaceTask {
+            accept_data_loss: "7".into(),
+            ..RestoreInPlaceTask::default()
+        }),
+        ..TaskSpec::default()
+    });
+    observed.restore = Some(RestoreObservation {
+        task: task.name.clone(),
+        source: Ok(RestoreSource::default()),
+        test_restore: JobState::Missing,
+        claim_rejection: None,
+        safety_backup: None,
+    });
+    observed.tasks = vec![task];
+    (spec, observed)
+}
+
+fn assert_task_ends(spec: &ClusterSpec, observed: &Observation, text: &str) {
+    let step = next_task_step(spec, observed);
+    let has_text = matches!(&step, TaskStep::Finish { result, .. } if result.contains(text));
+    assert!(has_text, "{step:?}");
+}
+
+#[test]
+fn mirror_is_restored_in_place_only_after_its_cutover() {
+    let (mut spec, mut observed) = with_restore_task();
+    spec.bootstrap.mirror = Some(MirrorBootstrap::default());
+    assert_task_ends(&spec, &observed, "unknown whether this mirror has cut over");
+
+    // The leader need not respond.
+    observed.previous_status.mirror = Some(MirrorStatus::default());
+    assert_task_ends(&spec, &observed, "is a mirror");
+
+    observed.mirror = Some(MirrorStatus {
+        phase: MirrorPhase::Authoritative,
+        ..MirrorStatus::default()
+    });
+    assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
+}
+
+#[test]
+fn cluster_that_is_no_longer_a_mirror_says_so() {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    spec.bootstrap.mirror = Some(MirrorBootstrap::default());
+    observed.previous_status.mirror = Some(MirrorStatus::default());
+    observed.is_not_a_mirror = true;
+    observed.tasks = vec![mark_running(task(TaskSpec {
+        cutover: Some(CutoverTask::default()),
+        ..TaskSpec::default()
+    }))];
+
+    assert_eq!(decide(&spec, &observed, now()).status.mirror, None);
+    assert_task_ends(&spec, &observed, "not mirroring");
+}
+
+#[test]
+fn restore_reports_a_pause_and_does_not_start_long_after_it_was_requested() {
+    let (mut spec, mut observed) = with_restore_task();
+    spec.paused = true;
+    let status = decide(&spec, &observed, now()).status;
+    assert!(task_wait_reason(&observed.tasks[0].spec, &status).is_some());
+
+    spec.paused = false;
+    observed.tasks[0].created_at = Some(ago(3000));
+    assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
+    observed.tasks[0].created_at = Some(ago(4000));
+    assert_task_ends(&spec, &observed, "within an hour");
+}
+
+#[test]
+fn recovery_does_not_start_long_after_it_was_requested() {
+    let (spec, mut observed) = healthy_cluster(3);
+    lose_quorum(&mut observed);
+    observed.tasks = vec![task(TaskSpec {
+        recover_quorum: Some(RecoverQuorumTask {
+            accept_data_loss: "7".into(),
+            survivor: "m1".into(),
+        }),
+        ..TaskSpec::default()
+    })];
+    observed.tasks[0].created_at = Some(ago(4000));
+    assert_task_ends(&spec, &observed, "within an hour");
+}
+
+#[test]
+fn cutover_of_a_rehearsal_does_not_count_for_the_next_cluster_with_that_name() {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    spec.bootstrap.mirror = Some(MirrorBootstrap::default());
+    observed.mirror = Some(MirrorStatus {
+        phase: MirrorPhase::Authoritative,
+        ..MirrorStatus::default()
+    });
+    observed.tasks = vec![mark_running(task(TaskSpec {
+        cutover: Some(CutoverTask::default()),
+        ..TaskSpec::default()
+    }))];
+    assert_task_ends(&spec, &observed, "is authoritative");
+
+    observed.persisted.as_mut().unwrap().mirror_uid = "rehearsal".into();
+    assert_task_ends(&spec, &observed, "has never mirrored");
+}
+
+#[test]
+fn cutover_does_not_wait_for_the_password_of_the_source() {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    spec.bootstrap.mirror = Some(MirrorBootstrap::default());
+    response_mut(&mut observed.members[0]).is_mirroring = true;
+    observed.is_auth_enabled = Some(true);
+    observed.tasks = vec![mark_running(task(TaskSpec {
+        cutover: Some(CutoverTask::default()),
+        ..TaskSpec::default()
+    }))];
+    assert_task_ends(&spec, &observed, "set auth.enabled");
+}

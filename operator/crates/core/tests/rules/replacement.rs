@@ -388,3 +388,26 @@ fn corrupt_learner_is_fenced_and_removed_in_a_single_voter_cluster() {
         Action::RemoveMember { id: 2, .. }
     ));
 }
+
+#[test]
+fn no_member_is_replaced_while_none_can_start_with_the_certificates() {
+    let (spec, mut observed) = with_member_down_for(3600);
+    observed.certificates.is_enabled = true;
+    observed.certificates.is_ready = true;
+    assert!(!is_wait(&decide(&spec, &observed, now())));
+
+    observed.certificates.next_expiry = Some(ago(1));
+    assert_waits(&spec, &observed);
+
+    observed.certificates.next_expiry = None;
+    observed.certificates.is_ready = false;
+    observed.previous_status = assert_waits(&spec, &observed).status;
+
+    // After the repair, the member gets time to start.
+    observed.certificates.is_ready = true;
+    for _ in 0..2 {
+        observed.previous_status = assert_waits(&spec, &observed).status;
+    }
+    let later = now() + Duration::from_secs(600);
+    assert!(!is_wait(&decide(&spec, &observed, later)));
+}
