@@ -809,6 +809,11 @@ async fn an_undo_from_another_clusters_older_timeline_is_flagged() {
         theirs.put_and_archive("a/theirs", "1").await;
         let date = run_command(Command::new("date").args(["-u", "+%FT%T.%3NZ"])).unwrap();
         theirs.put_and_archive("a/theirs", "2").await;
+        // A change can be archived before the archive is known to be complete up to its time.
+        wait_until("the archive covers the restore point", || {
+            theirs.export_at(date.trim()).is_ok()
+        })
+        .await;
         drop(archiver);
 
         // Another cluster continues the same archive.
