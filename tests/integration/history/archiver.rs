@@ -818,8 +818,8 @@ async fn an_undo_from_another_clusters_older_timeline_is_flagged() {
 
         // Another cluster continues the same archive.
         let mine = ArchiveFixture::new().await;
-        let [from, to] = [&theirs, &mine].map(ArchiveFixture::location);
-        run_command(Command::new("cp").args(["-rT", &from, &to])).unwrap();
+        let [from, to] = [&theirs, &mine].map(|it| it.path("buckets/bucket/history"));
+        run_command(Command::new("cp").args(["-aT", &from, &to])).unwrap();
         for value in ["1", "2", "3", "4"] {
             mine.put("a/mine", value).await;
         }
