@@ -30,10 +30,10 @@ pub(crate) async fn sync(
     let Some(map) = maps.get_opt(&name).await? else {
         return Ok(None);
     };
-    // A tool that copies the ConfigMap may drop its labels.
-    let has_token = map.data.as_ref().is_some_and(|it| it.contains_key("token"));
+    // A tool that copies the ConfigMap may drop its labels. The operator always writes these keys.
+    let has_key = |key| map.data.as_ref().is_some_and(|it| it.contains_key(key));
     anyhow::ensure!(
-        has_token || is_managed(&map, cluster),
+        (has_key("seed") && has_key("token")) || is_managed(&map, cluster),
         "the ConfigMap {name} was not created by the operator, which needs that name for its \
          state: rename the ConfigMap or the cluster"
     );

@@ -80,8 +80,7 @@ async fn bad_cluster_affects_only_itself(harness: &Harness) {
     cluster["metadata"] = json!({"name": "bad", "namespace": "n", "uid": "bad", "generation": 1});
     cluster["status"] = Value::Null;
     harness.insert("metastoreclusters/bad", cluster.clone());
-    let identity =
-        json!({"metadata": {"name": "bad-identity"}, "data": {"clusterID": "?", "token": "t"}});
+    let identity = json!({"metadata": {"name": "bad-identity"}, "data": {"clusterID": "?", "seed": "s", "token": "t"}});
     harness.insert("configmaps/bad-identity", identity);
 
     let cluster = serde_json::from_value(cluster).unwrap();

@@ -472,7 +472,8 @@ async fn only_operator_owned_secrets_are_deleted_with_the_data() {
 #[tokio::test]
 async fn config_map_of_another_application_is_neither_changed_nor_deleted() {
     let harness = three_member_cluster().await;
-    let foreign = json!({"metadata": {"name": "c-identity"}, "data": {"OIDC_URL": "https://a"}});
+    let foreign =
+        json!({"metadata": {"name": "c-identity"}, "data": {"token": "of an application"}});
     harness.insert("configmaps/c-identity", foreign.clone());
     delete_cluster_with_data(&mut harness.world());
 
