@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterSpec, QuantityText, TlsMode};
 
-use crate::observation::{BadTemplate, ClaimObservation, Observation, PersistedState};
+use crate::observation::{BadTemplate, ClaimObservation, Observation, PersistedState, good_spec};
 use crate::rejection::spec_rejection;
 use crate::version::Version;
 
@@ -214,10 +214,6 @@ fn shrinking_error(
 
 fn fits_in(quantity: &QuantityText, bytes: u64) -> bool {
     quantity.units().is_some_and(|units| units <= bytes)
-}
-
-pub(crate) fn good_spec(persisted: &PersistedState) -> Option<ClusterSpec> {
-    serde_json::from_str(persisted.good_spec.as_ref()?).ok()
 }
 
 fn oldest_version(image_tags: &[String]) -> Option<String> {

@@ -12,9 +12,10 @@ use metastore_operator_api::{MemberReason, MemberState};
 use crate::availability::AvailabilityChange;
 use crate::classify::{is_serving, list_entry_of, voters};
 use crate::damage::{FAILING_STATES, StorageDamage, damage};
-use crate::effective_spec::good_spec;
 use crate::member_facts::{entered_state_at, is_outdated, is_pod_current};
-use crate::observation::{AlarmKind, ListedMember, MemberObservation, Observation, PodObservation};
+use crate::observation::{
+    AlarmKind, ListedMember, MemberObservation, Observation, PodObservation, good_spec,
+};
 use crate::quorum::stop_keeps_quorum;
 use crate::timeouts::{KUBELET_TIMEOUT, POD_SETUP_TIMEOUT, Timeouts, has_elapsed};
 use crate::waiting::WaitingReason;

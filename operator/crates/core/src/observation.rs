@@ -266,6 +266,11 @@ pub struct PersistedState {
     pub managed_users: ManagedUsers,
 }
 
+/// Returns the last known good spec, if there is one.
+pub(crate) fn good_spec(persisted: &PersistedState) -> Option<ClusterSpec> {
+    serde_json::from_str(persisted.good_spec.as_ref()?).ok()
+}
+
 impl BadTemplate {
     /// Whether this is the currently desired template.
     pub fn matches_desired(&self, observed: &Observation) -> bool {

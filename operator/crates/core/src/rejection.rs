@@ -4,8 +4,7 @@ use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClientTlsMode, ClusterSpec, names};
 
 use crate::capacity::{FULL_PERCENT, capacity};
-use crate::effective_spec::good_spec;
-use crate::observation::{MemberPhase, Observation};
+use crate::observation::{MemberPhase, Observation, good_spec};
 use crate::schedule::Schedule;
 use crate::user::MAX_PASSWORD_BYTES;
 use crate::version::{Version, is_version_change_allowed};

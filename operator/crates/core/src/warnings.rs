@@ -9,7 +9,7 @@ use metastore_operator_api::{ClusterStatus, JobPhase, MemberState, names};
 
 use crate::action::{Action, TaskStep};
 use crate::classify::{observed_member, voters};
-use crate::effective_spec::good_spec;
+use crate::observation::good_spec;
 use crate::queries::{failure_reason, should_delete_claims};
 use crate::step::{Context, Warning};
 use crate::topology::is_volume_stranded;
