@@ -468,7 +468,7 @@ options! {
     cors: Vec<String> = O::new(G::Security, "cors", K::UrlsOrWildcard, "", "Origins of other websites whose pages may read and write keys from a browser (CORS). `*` allows all, which is etcd's default.")
         .when_empty("only the member's own web UI");
     host_whitelist: Vec<String> = O::new(G::Security, "host-whitelist", K::Set, "", "Allowed Host headers in HTTP requests without TLS. `*` allows all, which is etcd's default.")
-        .when_empty("any host, but a browser must use an IP address, a local host name or an advertised host name. As in etcd, an empty flag allows no host");
+        .when_empty("any host, but a browser must use an IP address, a local host name or an advertised host name. That applies if the option is left out. As in etcd, `--host-whitelist=` allows no host");
     // Auth
     auth_token: String = O::new(G::Auth, "auth-token", K::Text, "simple", "Token type: 'simple', or 'jwt,sign-method=…,pub-key=…,priv-key=…,ttl=…'.");
     bcrypt_cost: u64 = O::new(G::Auth, "bcrypt-cost", K::Unsigned, "10", "The bcrypt cost for passwords, 4 to 31; each increment doubles the hashing time.");
