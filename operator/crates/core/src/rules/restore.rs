@@ -100,7 +100,8 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
             || mirror.is_some_and(|mirror| mirror.phase != MirrorPhase::Authoritative))
     {
         let result = "this cluster is a mirror, and a restore would make it a second writable \
-            cluster beside its source. Cut over first, or restore into a new cluster if the source is lost";
+            cluster beside its source. Cut over first, or restore into a new cluster if the \
+            source is lost";
         return finish_task(JobPhase::Rejected, result.to_owned());
     }
     let is_configured_as_mirror = context.spec.bootstrap.mirror.is_some();
