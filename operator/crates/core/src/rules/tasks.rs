@@ -225,9 +225,10 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
 
     // The volumes may be left from a rehearsal, and have nothing to do with today's source.
     if is_authoritative && context.persisted.mirror_uid != observed.uid {
-        let why = "this MetaStoreCluster has never mirrored its source: it has the data of an \
-            earlier one with the same name, which had already cut over. For a new migration, choose \
-            another name";
+        let why = "this MetaStoreCluster has no record of mirroring its source: it has the data of \
+            an earlier one with the same name, which had already cut over. If that was a \
+            rehearsal, choose another name for the real migration. If it was the real migration, \
+            edit the Service by hand";
         return Some(finish(task, JobPhase::Failed, why));
     }
 

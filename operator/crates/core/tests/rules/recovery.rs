@@ -397,7 +397,7 @@ fn cutover_of_a_rehearsal_does_not_count_for_the_next_cluster_with_that_name() {
     assert_task_ends(&spec, &observed, "is authoritative");
 
     observed.persisted.as_mut().unwrap().mirror_uid = "rehearsal".into();
-    assert_task_ends(&spec, &observed, "has never mirrored");
+    assert_task_ends(&spec, &observed, "no record of mirroring");
 }
 
 #[test]
