@@ -6,8 +6,8 @@
 # that a new lint or warning in the next Rust cannot stop a release.
 #
 # It installs only through package managers: rustup if present, or else the `rustup` package of
-# Debian 13, Ubuntu 24.04 and later. It never pipes a downloaded script into a shell. If neither is
-# available, it prints instructions.
+# Debian 13, Ubuntu 24.04 and later, or Debian 12's `cargo-web`. It never pipes a downloaded script
+# into a shell. If none of these is available, it prints instructions.
 set -euo pipefail
 export RUSTUP_AUTO_INSTALL=0
 
@@ -32,6 +32,15 @@ is_suitable() {
     fi
 }
 
+# install_rust_package PACKAGE
+install_rust_package() {
+    apt_install "$1" && return
+
+    # The package conflicts with that of cargo, and apt_install removes no package.
+    ! command -v cargo >/dev/null || say "that command replaces the packages cargo and rustc."
+    return 1
+}
+
 if is_suitable cargo; then
     # rustup selects a toolchain by the current directory, and some tools are built in the cache.
     [ -z "${PINNED_RUST:-}" ] || echo "$(rustc --print sysroot)/bin"
@@ -48,14 +57,20 @@ required="$minimum or newer"
 say "this needs Rust $required; found: $(cargo --version 2>/dev/null || echo none)"
 
 if ! rustup=$(command -v rustup || command -v "$home_bin/rustup"); then
-    if ! apt_install rustup; then
-        # The packages of rustup and cargo conflict, and apt_install removes no package.
-        ! command -v cargo >/dev/null || say "that command replaces the packages cargo and rustc."
-        say "Or install rustup from https://rustup.rs, which needs no root and removes nothing:"
-        echo "  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh" >&2
-        exit 1
+    if grep -qsx VERSION_CODENAME=bookworm /etc/os-release; then
+        # Debian 12 has no rustup, but its security updates have a recent Rust, to build browsers.
+        if [ -z "${PINNED_RUST:-}" ] && install_rust_package cargo-web && is_suitable cargo; then
+            exit 0
+        fi
+    elif install_rust_package rustup; then
+        rustup=$(command -v rustup)
     fi
-    rustup=$(command -v rustup)
+fi
+
+if [ -z "$rustup" ]; then
+    say "you can install rustup from https://rustup.rs, which needs no root and removes nothing:"
+    echo "  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh" >&2
+    exit 1
 fi
 
 # If the toolchain is installed and suitable, selects it for this directory, so that plain cargo and
