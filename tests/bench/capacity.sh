@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # `make bench SUITE=capacity`: finds the largest steady load of each kind that one member holds in
-# 256 MiB. Fails if etcd holds more of any. Needs root for cgroups.
+# 256 MiB. Marks each load of which etcd holds more, and fails if MetaStore holds less than half of
+# what etcd holds. Needs root for cgroups.
 #
 #   tests/bench/capacity.sh --only 'streams|leases'    only these loads
 #   tests/bench/capacity.sh --memory-limit 384

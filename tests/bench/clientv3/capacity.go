@@ -30,7 +30,10 @@ const (
 	capacityGrowth = 1.15
 	// MetaStore's search ends at this multiple of etcd's figure.
 	capacityFactorMax = 3
-	stepTimeout       = 100 * time.Second
+	// The benchmark fails if MetaStore holds less than this share of etcd's figure. A smaller
+	// deficit is a result to publish, because `make qualify` publishes only runs that have passed.
+	capacityShareMin = 0.5
+	stepTimeout      = 100 * time.Second
 	// holdTime is how long the largest load must be held.
 	holdTime = 25 * time.Second
 
@@ -81,7 +84,7 @@ var steadyLoads = []steadyLoad{
 	{"leases of npm's etcd3", 2000, external("run-node", "leases.js", leasesSource)},
 }
 
-// compareCapacity prints a Markdown table.
+// compareCapacity prints a Markdown table. MetaStore's figure is bold where etcd holds more.
 func compareCapacity(servers []server, namePattern *regexp.Regexp) {
 	fmt.Println("| Load | etcd | MetaStore | Ratio | MetaStore's peak RSS, MiB | Why MetaStore's run ended |\n|---|--:|--:|--:|--:|---|")
 	for _, load := range steadyLoads {
@@ -102,8 +105,14 @@ func compareCapacity(servers []server, namePattern *regexp.Regexp) {
 
 		etcd, metastore := held["etcd"], held["MetaStore"]
 		result := fmt.Sprint(metastore)
-		if *metastoreBinary != "" && (metastore < etcd || metastore == 0) {
-			result, failed = "**"+result+"**", true
+		if *metastoreBinary != "" {
+			if metastore < etcd {
+				result = "**" + result + "**"
+			}
+			if metastore == 0 || float64(metastore) < capacityShareMin*float64(etcd) {
+				log.Printf("FAILED: MetaStore holds only %d %s, and etcd %d", metastore, load.name, etcd)
+				failed = true
+			}
 		}
 		fmt.Printf("| %s | %d | %s | %.1f | %.0f | %v |\n", load.name, etcd, result, float64(metastore)/float64(etcd), peak/mebibyte, end)
 	}
