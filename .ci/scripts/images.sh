@@ -37,9 +37,22 @@ add_package() {
     [ ! -e "/usr/share/doc/${2%:*}/copyright" ] || copy "$1" "/usr/share/doc/${2%:*}/copyright"
 }
 
+# add_library ROOT FILE
+add_library() {
+    local owner
+    copy_library "$1" "$2"
+
+    # dpkg may list a library under /lib or under /usr/lib.
+    if owner=$(dpkg-query --search "*$(realpath "$2" | sed 's|^/usr||')" 2>/dev/null); then
+        add_package "$1" "${owner%%: *}"
+    else
+        say "$2 is not from a Debian package, so vulnerability scanners will overlook it"
+    fi
+}
+
 # build_root_filesystem NAME BINARY…
 build_root_filesystem() {
-    local root=$work/$1 binary library owner
+    local root=$work/$1 binary library
     shift
     mkdir -p "$root"/{etc,tmp,usr/local/bin,var/lib/{dpkg/status.d,etcd,metastore}}
     chmod 1777 "$root/tmp"
@@ -50,11 +63,7 @@ build_root_filesystem() {
     done
     # Also copy the NSS modules: an older glibc loads them at run time, so ldd does not list them.
     for library in $(ldd "$root"/usr/local/bin/* | grep -oP '^\s.*?\K/\S+' | sort -u) /lib/*-linux-gnu/libnss_{dns,files}.so.2; do
-        [ -e "$library" ] || continue
-        copy "$root" "$library"
-        # dpkg may list a library under /lib or under /usr/lib.
-        owner=$(dpkg-query --search "*$(realpath "$library" | sed 's|^/usr||')" | sed -n '1s/: .*//p')
-        add_package "$root" "$owner"
+        [ ! -e "$library" ] || add_library "$root" "$library"
     done
     # Backups need the root CAs to connect to object stores.
     copy "$root" /etc/ssl/certs/ca-certificates.crt /etc/os-release /etc/debian_version

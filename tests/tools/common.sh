@@ -132,6 +132,16 @@ find_or_unpack() {
   dirname "$cache$file"
 }
 
+# copy_library ROOT FILE: copies a shared library into the root file system of a container image.
+#
+# An image has no ld.so.cache, so its loader searches only the default directories. A library from
+# elsewhere, such as the libstdc++ of a GCC in /usr/local, therefore goes into one of those.
+copy_library() {
+  local target=$2
+  [[ $2 =~ ^(/usr)?/lib(64)?/ ]] || target=/lib/$(uname -m)-linux-gnu/${2##*/}
+  [[ -e $1$target ]] || install -D --mode=755 "$2" "$1$target"
+}
+
 # pip_install DIRECTORY ARGUMENT…: creates a virtual environment, and runs `pip install` in it.
 pip_install() {
   # Debian's python3 lacks the module that puts pip into a new environment.
