@@ -6,7 +6,7 @@
 #
 # The images themselves are defined in .ci/scripts/images.sh.
 
-FROM docker.io/library/rust:1.95.0-bookworm AS build
+FROM docker.io/library/rust:1.100.1-bookworm AS build
 ENV XDG_CACHE_HOME=/cache
 WORKDIR /source
 COPY . .

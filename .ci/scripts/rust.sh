@@ -6,12 +6,12 @@
 # that a new lint or warning in the next Rust cannot stop a release.
 #
 # It installs only through package managers: rustup if present, or else the `rustup` package of
-# Debian 13, Ubuntu 24.04 and later, or Debian 12's `cargo-web`. It never pipes a downloaded script
-# into a shell. If none of these is available, it prints instructions.
+# Debian 13, Ubuntu 24.04 and later. It never pipes a downloaded script into a shell. If neither is
+# available, as on Debian 12, it prints instructions.
 set -euo pipefail
 export RUSTUP_AUTO_INSTALL=0
 
-readonly pinned=1.95.0
+readonly pinned=1.100.1
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 minimum=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' "$root/Cargo.toml")
@@ -32,15 +32,6 @@ is_suitable() {
     fi
 }
 
-# install_rust_package PACKAGE
-install_rust_package() {
-    apt_install "$1" && return
-
-    # The package conflicts with that of cargo, and apt_install removes no package.
-    ! command -v cargo >/dev/null || say "that command replaces the packages cargo and rustc."
-    return 1
-}
-
 if is_suitable cargo; then
     # rustup selects a toolchain by the current directory, and some tools are built in the cache.
     [ -z "${PINNED_RUST:-}" ] || echo "$(rustc --print sysroot)/bin"
@@ -56,14 +47,14 @@ required="$minimum or newer"
 [ -z "${PINNED_RUST:-}" ] || required=$pinned
 say "this needs Rust $required; found: $(cargo --version 2>/dev/null || echo none)"
 
-if ! rustup=$(command -v rustup || command -v "$home_bin/rustup"); then
-    if grep -qsx VERSION_CODENAME=bookworm /etc/os-release; then
-        # Debian 12 has no rustup, but its security updates have a recent Rust, to build browsers.
-        if [ -z "${PINNED_RUST:-}" ] && install_rust_package cargo-web && is_suitable cargo; then
-            exit 0
-        fi
-    elif install_rust_package rustup; then
+# Debian 12 has no package of rustup, and its packages of Rust are too old.
+if ! rustup=$(command -v rustup || command -v "$home_bin/rustup") &&
+    ! grep -qsx VERSION_CODENAME=bookworm /etc/os-release; then
+    if apt_install rustup; then
         rustup=$(command -v rustup)
+    elif command -v cargo >/dev/null; then
+        # The package conflicts with that of cargo, and apt_install removes no package.
+        say "that command replaces the packages cargo and rustc."
     fi
 fi
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use metastore_object_stores::artifact;
 use metastore_operator_api::{BackupStore, names};
 use metastore_operator_core::{BackupOrigin, BackupReport, Manifest, VerifyReport};

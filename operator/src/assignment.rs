@@ -1,7 +1,7 @@
 //! Tracks which installation of the operator manages a cluster.
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::{Api, ObjectMeta};
 use metastore_operator_api::names;

@@ -4,7 +4,7 @@
 //! The manifest is written last and deleted first, so an artifact without one is incomplete.
 
 use anyhow::{Context as _, bail};
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use metastore_object_stores::{Location, Service};
 use metastore_operator_api::{BackupStore, names};
 use metastore_operator_core::{Manifest, StoredBackup};

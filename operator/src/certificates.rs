@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::api::{Api, ObjectMeta};
 use kube::{Client, ResourceExt, api::PostParams};
 use metastore_certificates::{ParseError, TrustStore, Usage, VerifyError, certified_key};
@@ -40,7 +40,7 @@ const ROTATION_DELAY: Duration = Duration::from_secs(86400);
 /// Kubelets sync a changed Secret within two minutes.
 const PEER_ROTATION_DELAY: Duration = Duration::from_secs(600);
 /// A certificate that expires sooner than this might not be valid at the next reconciliation.
-const LAST_CHANCE: jiff::SignedDuration = jiff::SignedDuration::from_mins(2);
+const LAST_CHANCE: SignedDuration = SignedDuration::from_mins(2);
 /// Annotation that cert-manager sets on its Secrets.
 pub(crate) const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
 /// Annotation on the CA Secret: the spec's `rotation` value when the CA was last created or
@@ -286,8 +286,8 @@ fn renewal_horizon(cluster: &Cluster<'_>, now: Timestamp) -> Timestamp {
     horizon.unwrap_or(Timestamp::MAX)
 }
 
-fn to_signed(duration: Duration) -> jiff::SignedDuration {
-    jiff::SignedDuration::try_from(duration).unwrap_or(jiff::SignedDuration::MAX)
+fn to_signed(duration: Duration) -> SignedDuration {
+    SignedDuration::try_from(duration).unwrap_or(SignedDuration::MAX)
 }
 
 /// The validity period and names of the certificate in a Secret.

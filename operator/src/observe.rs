@@ -13,9 +13,9 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
+use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ListParams, ObjectList};
 use kube::{Client, ResourceExt};
 use metastore_operator_api::{

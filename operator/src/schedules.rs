@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use futures::{FutureExt, future::BoxFuture};
-use jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::api::{Api, DynamicObject, ListParams};
 use kube::runtime::controller::Action as Requeue;
 use kube::runtime::reflector::ObjectRef;
@@ -309,7 +309,7 @@ fn new_backup(
 /// Whether the backup's artifact was found to be missing less than a week ago. The store may have
 /// been misconfigured, and this may be the last good backup, so it must not expire yet.
 pub fn may_come_back(backup: &MetaStoreBackup, now: Timestamp) -> bool {
-    const GRACE_PERIOD: jiff::SignedDuration = jiff::SignedDuration::from_hours(7 * 24);
+    const GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(7 * 24);
     let mut conditions = backup.status.iter().flat_map(|status| &status.conditions);
     conditions.any(|condition| {
         condition.type_ == conditions::VERIFIED

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, future::BoxFuture};
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, DynamicObject};
 use kube::runtime::controller::Action as Requeue;
 use kube::runtime::{Controller, watcher};

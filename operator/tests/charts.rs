@@ -357,7 +357,7 @@ fn every_chart_value_changes_the_rendered_output() {
             .collect();
         assert!(missing.is_empty(), "{chart}: untested values {missing:?}");
 
-        insta::assert_snapshot!(format!("{chart}"), before);
+        insta::assert_snapshot!(chart.to_string(), before);
         insta::assert_snapshot!(format!("{chart}-values"), report);
     }
 }

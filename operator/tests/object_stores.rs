@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use k8s_openapi::jiff::Timestamp;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::server_under_test;
 use metastore_tests::member::free_port;
@@ -404,7 +405,7 @@ async fn send_http(address: &str, request: &str) -> String {
 }
 
 fn http_date() -> String {
-    jiff::Timestamp::now()
+    Timestamp::now()
         .strftime("%a, %d %b %Y %H:%M:%S GMT")
         .to_string()
 }

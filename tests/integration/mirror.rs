@@ -21,7 +21,7 @@ use metastore_tests::{
     Binary, Client, Cluster, Member, MemberBuilder, binaries, eventually, with_test_timeout,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::support::{
     compact, delete, ensure, grant, put_txn, restart_with_flag, retry, revoke, wait_for_log,

@@ -200,12 +200,12 @@ async fn a_cluster_stays_available_during_a_rolling_restart() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
-        for index in 0..3 {
+        for member in &mut cluster.members {
             load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
                 .await;
-            let status = cluster.members[index].terminate().await;
+            let status = member.terminate().await;
             assert_graceful_exit(status);
-            cluster.members[index].restart().await;
+            member.restart().await;
         }
         load.wait_for_progress(PROGRESS_WRITES, "writes succeed")
             .await;

@@ -12,7 +12,7 @@ use metastore_proto::{MemberId, RequestError};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::SimulationPlan;
 use crate::clients::{Shared, invoke, invoke_with_timeout};

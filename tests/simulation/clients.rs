@@ -21,7 +21,7 @@ use metastore_watch::WatchOutput;
 use parking_lot::Mutex;
 use pb::request_op::Request as Op;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 

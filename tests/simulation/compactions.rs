@@ -10,7 +10,7 @@ use metastore_member::Member as Server;
 use metastore_proto::etcdserverpb::CompactionRequest;
 use metastore_tests::linearizability::Change;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::clients::{Shared, invoke, parse_value, root};
 

@@ -3,7 +3,7 @@
 //! A tick is a millisecond. The simulation shortens the Raft timeouts to 30% of their defaults, so
 //! a latency of 150 ms here equals 500 ms with the defaults.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Maximum one-way latency between members at the same site, in ticks.

@@ -15,7 +15,7 @@ use metastore_member::scrub::ScrubRate;
 use metastore_proto::etcdserverpb::PutRequest;
 use metastore_raft_log::Disk;
 use metastore_raft_log::simulation::forge_records;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use crate::member::{Crash, Member};

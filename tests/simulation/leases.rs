@@ -9,7 +9,7 @@ use metastore_proto::LeaseId;
 use metastore_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::clients::{Shared, invoke, root};
 

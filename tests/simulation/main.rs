@@ -33,7 +33,7 @@ use metastore_tests::linearizability::{Action, History};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 
 mod administrator;
@@ -673,7 +673,7 @@ impl Simulation {
             return self.network.allow_all_dials();
         }
 
-        let pair: Vec<u64> = running.choose_multiple(random, 2).copied().collect();
+        let pair: Vec<u64> = running.sample(random, 2).copied().collect();
         let [from, to] = pair[..] else {
             return;
         };

@@ -17,7 +17,7 @@ use metastore_proto::internal::UserAddCommand;
 use metastore_proto::internal::command::Request;
 use metastore_tests::linearizability::Action;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::clients::{Shared, invoke, read, root};
 

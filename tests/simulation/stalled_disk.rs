@@ -1,6 +1,6 @@
 //! One member's disk stalls for so long that the member stops serving clients.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::member::ELECTION_TIMEOUT_MS;
 use crate::{IDEAL, SETTLING_TICKS, Simulation, check};

@@ -1,7 +1,7 @@
 //! The Secret of a `MetaStoreUser`: the endpoint, the CA, and a password or a certificate.
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams};
 use kube::runtime::events::EventType;
 use kube::{Resource, ResourceExt};

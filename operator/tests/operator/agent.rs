@@ -9,6 +9,7 @@ use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use futures::StreamExt;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator::backup_store;
 use metastore_operator::testing::{
     HashKv, MemberClient, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare_hashes,
@@ -148,7 +149,7 @@ async fn bootstrap_selects_newest_complete_backup_across_cluster_ids() {
     // Write the newer backup of `n/c` first. File times can be out of order after a backup store
     // has been copied.
     for (artifact, second) in [("n/c/1/a.db", 30), ("n/c/2/b.db", 20), ("n/c2/3/c.db", 40)] {
-        let created_at = jiff::Timestamp::from_second(second).ok();
+        let created_at = Timestamp::from_second(second).ok();
         let report = BackupReport {
             created_at,
             ..BackupReport::default()

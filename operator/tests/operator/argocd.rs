@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{JobPhase, MetaStoreTask, MetaStoreUser, definitions};
 use metastore_operator_core::{

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use metastore_operator::testing::{
     CertificateAuthority, LeafCertificate, RotationStep, new_ca, renew_before, secret_object, sign,
 };
@@ -91,7 +91,7 @@ fn certificate_is_reissued_for_a_new_name_and_before_expiry() {
         let secret = leaf_secret(&ca);
         let needs_issuing = |names: &[&str], minutes: i64| {
             let now = Timestamp::now();
-            let renewal_horizon = now + jiff::SignedDuration::from_mins(minutes);
+            let renewal_horizon = now + SignedDuration::from_mins(minutes);
             leaf(names).needs_issuing(Some(&secret), Some(&ca), now, renewal_horizon)
         };
         assert!(!needs_issuing(&["c.n.svc"], 30));
@@ -142,7 +142,7 @@ fn certificate_with_another_common_name_is_reissued() {
 /// The clock was ahead at signing time, or is behind now. Up to a day of skew is tolerated.
 #[test]
 fn not_yet_valid_certificates_are_reissued() {
-    let hours_ago = |hours: i64| Timestamp::now() - jiff::SignedDuration::from_hours(hours);
+    let hours_ago = |hours: i64| Timestamp::now() - SignedDuration::from_hours(hours);
     with_cluster(0, |cluster| {
         let ca = test_ca(cluster);
         let secret = leaf_secret(&ca);
@@ -183,7 +183,7 @@ fn rotation_requested_during_a_rotation_runs_afterwards() {
 
 #[test]
 fn ca_rotates_in_three_steps_with_delays() {
-    let later = |hours: i64| Timestamp::now() + jiff::SignedDuration::from_hours(hours);
+    let later = |hours: i64| Timestamp::now() + SignedDuration::from_hours(hours);
     with_cluster(1, |cluster| {
         let original_ca = test_ca(cluster);
         // Each step round-trips the CA through its Secret.
@@ -256,7 +256,7 @@ fn ca_rotates_in_three_steps_with_delays() {
 /// Members switch from cert-manager to the operator's CA and must trust each other throughout.
 #[test]
 fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
-    let later = |minutes: i64| Timestamp::now() + jiff::SignedDuration::from_mins(minutes);
+    let later = |minutes: i64| Timestamp::now() + SignedDuration::from_mins(minutes);
     let mut spec = ClusterSpec::default();
     spec.tls.issuer = Some(TlsIssuer {
         cert_manager: Some(CertManagerIssuer::default()),
@@ -315,7 +315,7 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
 #[test]
 fn clients_get_the_rotation_pause_to_trust_the_successor_of_a_lost_ca() {
     let start = Timestamp::now();
-    let later = |minutes: i64| start + jiff::SignedDuration::from_mins(minutes);
+    let later = |minutes: i64| start + SignedDuration::from_mins(minutes);
     with_cluster(0, |cluster| {
         let mut ca = test_ca(cluster);
         ca.current.1.clear();

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::extra_config::{
     ALLOWED_KEYS, BOOLEANS, DURATIONS, KEYS_WITH_FIELDS, LISTS, NUMBERS,
 };
@@ -28,7 +28,7 @@ use proptest::string::{RegexGeneratorStrategy, string_regex};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -317,7 +317,7 @@ fn operator_handles_every_object_that_the_schemas_accept() {
                 ..TaskObservation::default()
             }];
             observed.previous_status = decide(&spec, &observed, now).status;
-            decide(&spec, &observed, now + jiff::SignedDuration::from_hours(1));
+            decide(&spec, &observed, now + SignedDuration::from_hours(1));
 
             assert_runs_or_is_stalled(schedule, now, seed);
         }

@@ -1,8 +1,8 @@
 //! Unit tests of small components.
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator::testing::{
     Telemetry, capabilities, check_crds, client_with_timeout, image_tag, is_superset,
     may_come_back, mirror_phase, missing_field, observe_pod, read_state, state_data,

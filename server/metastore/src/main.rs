@@ -1,6 +1,5 @@
 //! The `metastore` binary.
 
-use std::ffi::{c_int, c_long};
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -132,14 +131,11 @@ fn restart() -> io::Error {
 /// Makes mimalloc return freed memory immediately (unless `MIMALLOC_PURGE_DELAY` is set).
 #[allow(unsafe_code)]
 fn release_memory_eagerly() {
-    // `mi_option_purge_delay` of mimalloc.h, which the crate does not export.
-    const PURGE_DELAY: c_int = 15;
-    unsafe extern "C" {
-        fn mi_option_set_default(option: c_int, value: c_long);
-    }
+    use mimalloc::sys::{mi_option_purge_delay, mi_option_set_default};
+
     // SAFETY: the function takes no pointers and validates `option`. The member has not started its
     // threads yet.
-    unsafe { mi_option_set_default(PURGE_DELAY, 0) };
+    unsafe { mi_option_set_default(mi_option_purge_delay, 0) };
 }
 
 /// Raises the soft file descriptor limit to the hard limit, as the Go runtime does.

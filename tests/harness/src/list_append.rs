@@ -19,7 +19,7 @@ use metastore_proto::etcdserverpb as pb;
 use pb::request_op::Request;
 use pb::response_op::Response;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::Status;

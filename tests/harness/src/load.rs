@@ -10,7 +10,7 @@ use metastore_proto::mvccpb;
 use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::UnboundedReceiverStream;

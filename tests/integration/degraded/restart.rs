@@ -75,12 +75,12 @@ async fn a_rolling_restart_drops_no_requests() {
         }
 
         let mut slowest_shutdown = Duration::ZERO;
-        for index in 0..3 {
+        for member in &mut cluster.members {
             tokio::time::sleep(RESTART_INTERVAL).await;
             let started = Instant::now();
-            cluster.members[index].terminate().await;
+            member.terminate().await;
             slowest_shutdown = slowest_shutdown.max(started.elapsed());
-            cluster.members[index].restart().await;
+            member.restart().await;
         }
 
         stop.store(true, Ordering::Relaxed);

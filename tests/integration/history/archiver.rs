@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use metastore_tests::Binary;
 use metastore_tests::binaries::tool;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use tokio::time::sleep;
 

@@ -3,7 +3,7 @@
 use metastore_tests::Binary;
 use metastore_tests::binaries::tool;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

@@ -4,7 +4,7 @@
 use metastore_proto::mvccpb::Event;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::support::start_watch;

@@ -108,10 +108,10 @@ async fn reads_are_retried_while_members_restart() {
         })
         .collect();
 
-    for member in 0..3 {
-        cluster.members[member].kill();
-        cluster.members[member].restart().await;
-        cluster.members[member].wait_until_serving().await;
+    for member in &mut cluster.members {
+        member.kill();
+        member.restart().await;
+        member.wait_until_serving().await;
     }
 
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -198,9 +198,9 @@ async fn a_member_without_a_quorum_is_skipped() {
     let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
     put(&cluster.members[0], "a", "old").await;
     let survivor = cluster.leader().await;
-    for member in 0..3 {
-        if member != survivor {
-            cluster.members[member].kill();
+    for (index, member) in cluster.members.iter_mut().enumerate() {
+        if index != survivor {
+            member.kill();
         }
     }
     let survivor = &cluster.members[survivor];

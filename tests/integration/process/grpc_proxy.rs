@@ -829,8 +829,8 @@ async fn the_proxy_fails_over_between_members() {
         };
         let mut watch = open_watch(&client, create).await;
 
-        for victim in 0..3 {
-            cluster.members[victim].kill();
+        for victim in &mut cluster.members {
+            victim.kill();
             let put_revision = retry("the remaining members serve writes", TIMEOUT, || {
                 client.put("a", "2")
             })
@@ -841,7 +841,7 @@ async fn the_proxy_fails_over_between_members() {
                     break;
                 }
             }
-            cluster.members[victim].restart().await;
+            victim.restart().await;
         }
 
         for _ in 0..10 {

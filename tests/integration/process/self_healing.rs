@@ -14,7 +14,7 @@ use metastore_tests::linearizability::{Action, RecordedOp};
 use metastore_tests::load::{Load, LoadOptions};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, binaries, eventually, http};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tonic::Code;
 
 use super::with_test_timeout;

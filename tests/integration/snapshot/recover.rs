@@ -18,7 +18,7 @@ use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{
     ENGINES, Output, StoreSummary, TestDir, contents, metastoreutl, start_restored, to_str,

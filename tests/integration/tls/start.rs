@@ -183,7 +183,7 @@ async fn cipher_suites_and_tls_versions_can_be_restricted() {
 
     let trusted = [certificates.issuer.pem()];
     let config_with = |suite| {
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = metastore_certificates::crypto_provider();
         provider.cipher_suites = vec![suite];
         let mut roots = rustls::RootCertStore::empty();
         let pem = rustls::pki_types::pem::PemObject::from_pem_slice(trusted[0].as_bytes());

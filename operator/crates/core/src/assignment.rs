@@ -4,7 +4,7 @@
 //! first installation holds the cluster. Another installation may request the cluster. A running
 //! holder always rejects the request, so the cluster is reassigned only if the request times out.
 
-use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A live holder responds within this time, because it reconciles each cluster every minute.

@@ -5,7 +5,7 @@
 //! through [`Availability`]. If you add a variant, the compiler makes you decide in
 //! [`Availability::is_outage`] whether it counts as an outage.
 
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::conditions::{self, reasons};
 use strum::IntoEnumIterator;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{BackupSpec, BackupStatus, JobPhase, JobPodSettings};
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::ClusterSpec;
 
 use crate::action::Action;
@@ -98,7 +98,7 @@ const RULES: &[(Scope, Rule)] = &[
 /// Decides the next action for a cluster. A pure function.
 ///
 /// ```no_run
-/// # fn example(spec: &metastore_operator_api::ClusterSpec, observed: &metastore_operator_core::Observation, now: jiff::Timestamp) {
+/// # fn example(spec: &metastore_operator_api::ClusterSpec, observed: &metastore_operator_core::Observation, now: k8s_openapi::jiff::Timestamp) {
 /// let decision = metastore_operator_core::decide(spec, observed, now);
 /// println!("{:?}, because {}", decision.action, decision.why);
 /// # }

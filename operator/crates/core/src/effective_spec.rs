@@ -1,7 +1,7 @@
 //! The effective spec: the user's spec, constrained by the existing volumes and the last known good
 //! spec.
 
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterSpec, QuantityText, TlsMode};
 

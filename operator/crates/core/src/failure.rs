@@ -1,7 +1,7 @@
 //! The status of a cluster after an action or an observation has failed.
 
-use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::ClusterStatus;
 use metastore_operator_api::conditions::{self, reasons};
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::{MemberReason, MemberState};
 
 use crate::availability::AvailabilityChange;

@@ -1,6 +1,6 @@
 //! Backup Jobs: their purposes, states and reports.
 
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::UndoStatus;
 use serde::{Deserialize, Serialize};
 

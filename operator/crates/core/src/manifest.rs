@@ -1,7 +1,7 @@
 //! Manifests, the files in a backup store that describe its backups. If the Kubernetes cluster is
 //! lost, they are the only remaining record of the backups.
 
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::ClusterSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

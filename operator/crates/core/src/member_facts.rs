@@ -1,6 +1,6 @@
 //! Simple facts about a member, which both its health and the rules depend on.
 
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::MemberState;
 
 use crate::observation::{MemberObservation, MemberPhase, Observation, PodObservation};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{NodeSelector, Taint};
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::{
     BackupSummary, ClusterSpec, ClusterStatus, JobPhase, MemberStatus, MirrorPhase, MirrorStatus,
     RestoreSource, TaskSpec, TaskStatus,

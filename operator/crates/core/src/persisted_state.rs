@@ -1,6 +1,6 @@
 //! Applies updates to the state that the operator persists in the `<cluster>-identity` ConfigMap.
 
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 
 use crate::action::StateUpdate;
 use crate::observation::{AlarmKind, Observation, PersistedState, RestoreRecord};

@@ -1,8 +1,8 @@
 //! The Ready, Reconciling and Stalled conditions, which Helm and Flux read through kstatus. Every
 //! CRD has all three.
 
-use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::JobPhase;
 use metastore_operator_api::conditions::{READY, RECONCILING, STALLED};
 

@@ -1,6 +1,6 @@
 //! Records shared by observations and actions.
 
-use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::RestoreSource;
 use serde::{Deserialize, Serialize};
 

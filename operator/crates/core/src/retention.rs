@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::RetentionSpec;
+
+use crate::schedule::local_time;
 
 /// The fields of a backup that retention needs.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -85,7 +87,7 @@ fn kept_by_rules<'a>(
     ] {
         let mut periods = BTreeSet::new();
         for backup in backups {
-            let local = backup.taken_at.to_zoned(time_zone.clone());
+            let local = local_time(backup.taken_at, time_zone);
             let period = local.strftime(format).to_string();
             if periods.len() < count as usize && periods.insert(period) {
                 kept.insert(&backup.name);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::ClusterSpec;
 use metastore_operator_api::conditions::reasons;
 

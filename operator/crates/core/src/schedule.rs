@@ -3,8 +3,9 @@
 use std::str::FromStr;
 
 use croner::Cron;
-use jiff::Timestamp;
+use jiff::ZonedDateTime;
 use jiff::tz::TimeZone;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::MaintenanceWindow;
 
 /// An invalid schedule.
@@ -12,7 +13,7 @@ use metastore_operator_api::MaintenanceWindow;
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ScheduleError {
     #[error("the schedule {0:?} is not valid: {1}")]
-    Expression(String, croner::errors::CronError),
+    Expression(String, croner::CronError),
     #[error("there is no time zone {0:?}")]
     TimeZone(String),
     #[error("the schedule {0:?} never occurs")]
@@ -47,17 +48,34 @@ impl Schedule {
 
     /// Returns the first occurrence after `after`, if any.
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
-        let local = after.to_zoned(self.time_zone.clone());
+        let local = local_time(after, &self.time_zone);
         let next = self.cron.find_next_occurrence(&local, false).ok()?;
-        Some(next.timestamp())
+        Some(timestamp(&next))
     }
 
     /// Returns the last occurrence at or before `at`.
     pub fn last_at_or_before(&self, at: Timestamp) -> Option<Timestamp> {
-        let local = at.to_zoned(self.time_zone.clone());
+        let local = local_time(at, &self.time_zone);
         let last = self.cron.find_previous_occurrence(&local, true).ok()?;
-        Some(last.timestamp())
+        Some(timestamp(&last))
     }
+}
+
+/// Returns the date and the time of day that `time` has in a time zone.
+///
+/// The operator's timestamps have the type that Kubernetes objects use, which is from jiff 0.2.
+/// Time zones and cron expressions use jiff 1. This function and [`timestamp`] convert between the
+/// two.
+pub(crate) fn local_time(time: Timestamp, time_zone: &TimeZone) -> ZonedDateTime {
+    jiff::Timestamp::from_nanosecond(time.as_nanosecond())
+        .expect("both versions of jiff have the same range")
+        .to_zoned_datetime(time_zone.clone())
+}
+
+/// The reverse of [`local_time`].
+fn timestamp(local: &ZonedDateTime) -> Timestamp {
+    Timestamp::from_nanosecond(local.timestamp().as_nanosecond())
+        .expect("both versions of jiff have the same range")
 }
 
 /// Whether maintenance may run now. Always true without a window. Always false for an invalid
@@ -97,6 +115,15 @@ mod tests {
             schedule.next_after(time("2026-12-01T12:00:00Z")),
             Some(time("2026-12-02T01:30:00Z"))
         );
+    }
+
+    #[test]
+    fn every_timestamp_survives_the_conversion_to_local_time() {
+        let time_zone = TimeZone::get("Pacific/Kiritimati").unwrap();
+        let fractional = time("1969-12-31T23:59:58.123456789Z");
+        for time in [Timestamp::MIN, fractional, Timestamp::MAX] {
+            assert_eq!(timestamp(&local_time(time, &time_zone)), time);
+        }
     }
 
     #[test]

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{
     CertificatesStatus, ClusterStatus, MemberReason, MemberRole, MemberState, MemberStatus,

@@ -1,7 +1,7 @@
 //! Task status, and the guarantee that a task runs at most once.
 
-use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{ClusterStatus, JobPhase, MetaStoreTask, TaskStatus, names};
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{
     Access, AppliedPassword, Authentication, ClusterSpec, MetaStoreCluster, MetaStoreUser,

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::conditions;
 use metastore_operator_api::{
     BackupSpec, BackupStatus, BackupStore, JobPhase, JobPodSettings, ScheduleSpec,
@@ -18,7 +18,7 @@ use metastore_operator_core::{
     decide_schedule, is_uploaded_by,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 /// A backup must finish within this many steps, even if its Jobs fail or disappear.

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
     Access, AuthSpec, ClusterSpec, ClusterStatus, LocalReference, MetaStoreCluster, MetaStoreUser,
@@ -107,7 +108,7 @@ fn user_reports_why_it_is_pending() {
             reason: String::new(),
             observed_generation: None,
             last_transition_time: k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
-                jiff::Timestamp::UNIX_EPOCH,
+                Timestamp::UNIX_EPOCH,
             ),
         }],
         ..ClusterStatus::default()
@@ -148,7 +149,7 @@ fn name_conflict_sets_the_stalled_condition_but_a_failed_sync_does_not() {
             &user,
             None,
             Err((reason, String::new())),
-            jiff::Timestamp::UNIX_EPOCH,
+            Timestamp::UNIX_EPOCH,
         );
         let active = status.conditions.iter().filter(|c| c.status == "True");
         assert_eq!(
@@ -160,7 +161,7 @@ fn name_conflict_sets_the_stalled_condition_but_a_failed_sync_does_not() {
 
 #[test]
 fn unready_user_needs_attention_unless_it_only_waits_on_purpose() {
-    let now = jiff::Timestamp::UNIX_EPOCH;
+    let now = Timestamp::UNIX_EPOCH;
     let mut new = MetaStoreUser::new("orders", UserSpec::default());
     new.metadata.generation = Some(1);
     let with = |outcome| MetaStoreUser {
@@ -281,7 +282,7 @@ fn record_survives_a_restore_in_place() {
     };
 
     let change = StateUpdate::Rebootstrap("new".into());
-    let now = jiff::Timestamp::UNIX_EPOCH;
+    let now = Timestamp::UNIX_EPOCH;
     let restored = change_state(persisted, &change, &Observation::default(), now);
     assert_eq!(restored.seed, "new");
     assert!(restored.managed_users.contains("a"));

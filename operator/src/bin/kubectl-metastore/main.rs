@@ -76,7 +76,7 @@ enum Verb {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = metastore_certificates::crypto_provider().install_default();
     match run(arguments).await {
         Ok(code) => code,
         Err(error) => {

@@ -64,7 +64,7 @@ fn from_environment(server: &Uri) -> Option<String> {
     let matcher = Matcher::builder()
         .all("http://proxy")
         .no(exceptions)
-        .build();
+        .build_lossy();
     if is_local || matcher.intercept(server).is_none() {
         return None;
     }

@@ -1,7 +1,7 @@
 //! `restart`: restarts all members, one at a time.
 
 use clap::Args;
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
 use metastore_operator_api::names;
 

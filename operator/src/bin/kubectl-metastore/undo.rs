@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Args;
-use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::{DurationText, JobPhase, TaskSpec, UndoStatus, UndoTask};
 
 use crate::history::read_history;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
 use kube::core::GroupVersionKind;
 use kube::{Client, Config, ResourceExt};
@@ -251,7 +252,7 @@ impl Node {
         let pod = serde_json::from_value(pod).unwrap();
         pods.create(&Default::default(), &pod).await.unwrap();
         let running = Patch::Merge(json!({"status": {
-            "phase": "Running", "podIP": "127.0.0.1", "startTime": jiff::Timestamp::now(),
+            "phase": "Running", "podIP": "127.0.0.1", "startTime": Timestamp::now(),
             "conditions": [{"type": "Ready", "status": "True"}],
         }}));
         pods.patch_status(&pod_name, &parameters, &running)

@@ -1,7 +1,7 @@
 //! Seeded fault injection for the fake API server.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Fault rates per 1,000 requests. A reconcile pass makes a few dozen requests, so about half of
 /// all passes hit a fault.

@@ -22,7 +22,7 @@ use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::traces;
 use opentelemetry::KeyValue;
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use tonic::{Code, Status};
 
 use crate::admission::{Call, StreamCall};

@@ -12,6 +12,7 @@
 //! parse, der    parsing                  verify   builds a chain to a trusted CA
 //! names, hosts  SANs, name constraints   keys     our own certificate and key
 //! signatures    signature verification   client   client TLS configuration
+//! provider      the cryptography that rustls uses
 //! ```
 
 mod certificate;
@@ -23,6 +24,7 @@ mod hosts;
 mod keys;
 mod names;
 mod parse;
+mod provider;
 mod rustcrypto_fallback;
 mod signatures;
 mod verify;
@@ -32,5 +34,6 @@ pub use client::{client_config, server_verifier};
 pub use error::{ParseError, VerifyError};
 pub use handshake::{schemes, verify_tls12, verify_tls13};
 pub use keys::{certified_key, signing_key};
+pub use provider::crypto_provider;
 pub use signatures::PublicKey;
 pub use verify::TrustStore;

@@ -7,10 +7,11 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{AlgorithmIdentifier, alg_id};
 
 use crate::der::{NULL, Reader, SEQUENCE};
+use crate::provider::crypto_provider;
 use crate::rustcrypto_fallback;
 
 pub(crate) static RING: LazyLock<WebPkiSupportedAlgorithms> =
-    LazyLock::new(|| rustls::crypto::ring::default_provider().signature_verification_algorithms);
+    LazyLock::new(|| crypto_provider().signature_verification_algorithms);
 
 /// Certificate signature algorithms and their TLS equivalents. The curve in a TLS scheme's name is
 /// ignored, because a certificate's ECDSA signature algorithm specifies only the digest.

@@ -458,7 +458,8 @@ impl BoltFile {
             u16::MAX => (1, u64_at(&bytes, HEADER_BYTES)),
             count => (0, u64::from(count)),
         };
-        let ids = bytes[HEADER_BYTES..].chunks_exact(8).skip(skipped);
+        let (ids, _) = bytes[HEADER_BYTES..].as_chunks::<8>();
+        let ids = ids.iter().skip(skipped);
         if count > ids.len() as u64 {
             return Err(self.damaged_page(page, "the freelist extends beyond its page"));
         }

@@ -65,7 +65,7 @@ pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
     let rules = Matcher::builder()
         .https(env_var("HTTPS_PROXY"))
         .no(env_var("NO_PROXY"))
-        .build();
+        .build_lossy();
 
     let target = format!("https://{address}").parse::<Uri>().ok();
     let Some((proxy, target)) = target.and_then(|uri| Some((rules.intercept(&uri)?, uri))) else {

@@ -15,7 +15,7 @@ use metastore_raft_log::{
     Completion, LogEntry, LogError, LogIdentity, LogIndex, LogOptions, LogPosition, MemberId,
     Observer, RaftLog, RealDisk, Term,
 };
-use rand::Rng;
+use rand::RngExt;
 use support::{IDENTITY, Model, log_directory, submit_and_wait, with_seeds};
 
 fn options() -> LogOptions {

@@ -13,7 +13,7 @@ use metastore_raft_log::{
     Completion, Disk, DiskFile, DiskLock, LogEntry, LogIndex, LogOptions, LogPosition, RaftLog,
     RealDisk, Term,
 };
-use rand::Rng;
+use rand::RngExt;
 use support::{Driver, IDENTITY, Model, small_options, submit_and_wait, with_seeds};
 
 fn completion_channel() -> (Completion, mpsc::Receiver<std::io::Result<()>>) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use metastore_raft_log::simulation::SimulatedDisk;
 use metastore_raft_log::{Disk, LogError, LogOptions, RaftLog, Tail};
-use rand::Rng;
+use rand::RngExt;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use support::{Change, Driver, IDENTITY, Model, log_directory, small_options, with_seeds};

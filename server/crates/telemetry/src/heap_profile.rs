@@ -257,10 +257,9 @@ impl Samples {
         total.live.add(1.0, weight(size));
         self.live.insert(address, (size, stack_id));
         // A saturated count stays saturated.
-        let _ =
-            filter_counter(address).fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
-                count.checked_add(1)
-            });
+        let _ = filter_counter(address).try_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+            count.checked_add(1)
+        });
     }
 
     fn record_free(&mut self, address: usize) {
@@ -268,10 +267,9 @@ impl Samples {
             return;
         };
         self.totals[stack_id].live.add(-1.0, weight(size));
-        let _ =
-            filter_counter(address).fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
-                (count != u8::MAX).then_some(count.saturating_sub(1))
-            });
+        let _ = filter_counter(address).try_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+            (count != u8::MAX).then_some(count.saturating_sub(1))
+        });
     }
 }
 

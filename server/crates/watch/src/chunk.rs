@@ -28,7 +28,7 @@ const PARTS_MAX: usize = 256 << 10;
 /// Collects the encoded events of a group, in order.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkBuilder {
-    parts: SmallVec<[(i64, Bytes); 1]>,
+    parts: SmallVec<(i64, Bytes), 1>,
     /// The number of distinct revisions.
     revisions: usize,
 }
@@ -38,7 +38,7 @@ pub(crate) struct ChunkBuilder {
 pub(crate) struct Chunk {
     bytes: Bytes,
     /// The offset at which each revision starts.
-    offsets: SmallVec<[(i64, usize); 1]>,
+    offsets: SmallVec<(i64, usize), 1>,
 }
 
 impl ChunkBuilder {

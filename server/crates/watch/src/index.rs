@@ -18,7 +18,7 @@ enum Bound {
 }
 
 /// The values stored for a range: almost always a single one.
-type Values<T> = SmallVec<[T; 1]>;
+type Values<T> = SmallVec<T, 1>;
 
 /// Maps key ranges to values. A lookup costs one hash probe for the key, one per distinct prefix
 /// length, and O(log n) in the interval tree for all other ranges.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
 use metastore_revision_model::prefix_end;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 

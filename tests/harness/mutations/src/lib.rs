@@ -10,7 +10,7 @@ mod seeds;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub use seeds::{Seeds, iteration_multiplier, proptest_config, seed, seeds};
 

@@ -5,7 +5,7 @@
 
 use proptest::test_runner::{Config, RngSeed};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const DEFAULT_SEED: u64 = 1;
 

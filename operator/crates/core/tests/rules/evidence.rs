@@ -6,7 +6,7 @@ use metastore_operator_core::{
     BackupsObservation, ReconcileFailure, StorageState, status_after_failed_observation,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

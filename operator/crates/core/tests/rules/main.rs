@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::{
     AuthSpec, AutoGrow, BackupStore, BootstrapSpec, CertManagerIssuer, ClusterSpec, ClusterStatus,
     CompactTask, CutoverTask, DefragTask, JobPhase, LocalReference, MaintenanceWindow, MemberState,

@@ -15,7 +15,7 @@ use metastore_operator_api::{RetainPolicy, TlsMode};
 use metastore_operator_core::{Action, ClusterHealth, classify};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::model::{ENDLESS_REPAIR_STEPS, LONG_REPAIR_STEPS, World};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::{
     BackupStore, ClusterSpec, ClusterStatus, DurationText, JobPhase, RecoverQuorumTask,
     RestoreInPlaceTask, RestoreSourceSpec, TaskSpec, TlsMode, names,

@@ -589,7 +589,7 @@ mod tests {
     use futures::FutureExt;
     use futures::future::LocalBoxFuture;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -15,7 +15,7 @@ use metastore_raft_log::{
     RaftLog, Term,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub const IDENTITY: LogIdentity = LogIdentity {
     cluster_id: 0xc1,
