@@ -15,7 +15,7 @@ updates:
     groups:
       go: {patterns: ["*"]}
   - package-ecosystem: github-actions
-    directory: /
+    directories: [/, /.github/actions/client-languages]
     schedule: {interval: weekly}
     groups:
       actions: {patterns: ["*"]}

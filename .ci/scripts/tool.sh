@@ -8,8 +8,8 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/common.sh"
 
 case ${1:-} in
-cargo-deny) version=0.20.2 ;;
-mdbook) version=0.5.2 ;;
+cargo-deny) version=0.22.3 ;;
+mdbook) version=0.5.4 ;;
 actionlint) version=1.7.12 go_package=github.com/rhysd/actionlint/cmd/actionlint ;;
 kind) version=0.33.0 go_package=sigs.k8s.io/kind ;;
 prettier) version=3.10.3 npm_package=prettier ;;

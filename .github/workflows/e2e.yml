@@ -17,7 +17,7 @@ jobs:
   # As for a release: `make dist` needs the glibc of Debian 12.
   dist:
     runs-on: ubuntu-24.04
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
@@ -91,6 +91,7 @@ jobs:
         with:
           name: e2e-dist
           path: target/dist
+      - uses: ./.github/actions/client-languages
       # Several suites need root. Setting `shell` explicitly enables pipefail.
       - shell: bash
         env:

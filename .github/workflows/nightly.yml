@@ -52,6 +52,7 @@ jobs:
           workspaces: ${{ matrix.workspace || '.' }}
           # RocksDB and the external tools.
           cache-directories: ~/.cache/metastore
+      - uses: ./.github/actions/client-languages
       # Setting `shell` explicitly enables pipefail.
       - shell: bash
         env:

@@ -31,7 +31,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     # Binaries run with the glibc that they were built with, and with newer ones. Debian 12 has an
     # old one.
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 120
     permissions:
       contents: read
@@ -70,6 +70,7 @@ jobs:
         with:
           name: ${{ matrix.runner }}
           path: target/dist
+      - uses: ./.github/actions/client-languages
       - name: Test the packages and the image
         run: |
           curl --fail --silent --location --output kubeadm "https://dl.k8s.io/release/v1.37.2/bin/linux/$(dpkg --print-architecture)/kubeadm"

@@ -40,6 +40,7 @@ jobs:
           # RocksDB and the external tools.
           cache-directories: ~/.cache/metastore
           save-if: ${{ github.ref == 'refs/heads/main' }}
+      - uses: ./.github/actions/client-languages
       # Root is for the Kubernetes nodes, and for the full-disk and DNS discovery tests.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ${{ matrix.command }}
       - run: sudo chown -R "$USER" target ~/.cargo ~/.cache

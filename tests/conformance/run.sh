@@ -12,9 +12,8 @@ ensure_packages curl=curl ip=iproute2
 tools=$("$root/tests/tools/install.sh")
 go=$("$root/tests/tools/go.sh")
 
-# Use the flags of tests/tools/install.sh, to share its build cache. Go downloads the toolchain
-# named in apiserver/go.mod.
-export GOTOOLCHAIN=auto GOFLAGS='-mod=readonly -buildvcs=false -trimpath' CGO_ENABLED=0 GOWORK=off
+# Use the flags of tests/tools/install.sh, to share its build cache.
+export GOTOOLCHAIN=local GOFLAGS='-mod=readonly -buildvcs=false -trimpath' CGO_ENABLED=0 GOWORK=off
 cd "$root/tests/conformance"
 "$go" test -vet=off . >&2
 exec "$go" run . -go "$go" -server "$server" -tools "$tools" -output "$target/conformance" \

@@ -3,7 +3,7 @@
 # Prints its directory on the last line.
 set -euo pipefail
 
-VERSION=4.14.1
+VERSION=4.14.2
 
 source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 dir=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/axe-core-$VERSION

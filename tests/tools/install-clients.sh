@@ -5,10 +5,10 @@
 # tests/integration/clients with its libraries: `run-python smoke_aetcd.py host:port`,
 # `run-node smoke.js host:port` and `run-java Smoke host:port`.
 #
-# A missing language runtime is installed from Debian packages, with a notice.
+# Needs Python 3.15, Node.js 26, Java 25 and Maven 3.10.
 set -euo pipefail
 
-PROTOC_PACKAGE_VERSION=1.85.1
+PROTOC_PACKAGE_VERSION=1.86.1
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 checksum=$(cd "$here" && find integration/clients tools/install-clients.sh ../examples/rust -name target -prune -o -type f -print0 \
@@ -34,12 +34,12 @@ pip_install "$install_dir/venv" -r "$install_dir/python/requirements.txt"
 printf '#!/bin/sh\ncd "%s/python" && exec "%s/venv/bin/python" "$@"\n' "$install_dir" "$install_dir" >"$install_dir/run-python"
 
 say "Node"
-command -v npm >/dev/null || apt_install nodejs npm
+command -v npm >/dev/null || die "npm is missing: install Node.js 26, and try again"
 (cd "$install_dir/node" && npm ci --silent --no-audit --no-fund >&2)
 printf '#!/bin/sh\ncd "%s/node" && exec node "$@"\n' "$install_dir" >"$install_dir/run-node"
 
 say "Java"
-command -v mvn >/dev/null || apt_install maven default-jdk-headless
+command -v mvn >/dev/null || die "mvn is missing: install Java 25 and Maven 3.10, and try again"
 (cd "$install_dir/java" && mvn --quiet --batch-mode compile dependency:build-classpath -Dmdep.outputFile=classpath.txt >&2)
 printf '#!/bin/sh\nexec java -cp "%s/java/target/classes:%s" "$@"\n' "$install_dir" "$(cat "$install_dir/java/classpath.txt")" >"$install_dir/run-java"
 

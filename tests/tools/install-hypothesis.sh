@@ -3,8 +3,8 @@
 # directory, once. Prints the directory of its `python`.
 set -euo pipefail
 
-HYPOTHESIS_VERSION=6.155.2
-JSONSCHEMA_VERSION=0.23.1
+HYPOTHESIS_VERSION=6.179.0
+JSONSCHEMA_VERSION=0.23.3
 
 source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/hypothesis-$HYPOTHESIS_VERSION-$JSONSCHEMA_VERSION

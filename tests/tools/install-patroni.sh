@@ -4,8 +4,8 @@
 # them.
 set -euo pipefail
 
-PATRONI_VERSION=4.1.5
-PSYCOPG_VERSION=3.3.9
+PATRONI_VERSION=4.1.6
+PSYCOPG_VERSION=3.3.11
 
 source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/patroni-$PATRONI_VERSION-$PSYCOPG_VERSION

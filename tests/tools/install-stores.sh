@@ -6,7 +6,7 @@
 set -euo pipefail
 
 VERSITYGW_VERSION=1.8.0
-AZURITE_VERSION=3.37.0
+AZURITE_VERSION=3.38.0
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/object-stores
 bin=$cache/bin

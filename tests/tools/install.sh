@@ -55,7 +55,7 @@ mkdir -p "$etcd_module"
 cat >"$etcd_module/go.mod" <<MODULE
 module metastore-oracle
 
-go 1.26.0
+go 1.27.0
 
 require (
 	go.etcd.io/etcd/etcdctl/v3 v$ETCD_VERSION

@@ -2,8 +2,6 @@ module metastore-conformance-apiserver
 
 go 1.27.0
 
-toolchain go1.27.3
-
 require k8s.io/apiserver v0.38.0
 
 require (

@@ -4,7 +4,7 @@
 set -euo pipefail
 
 # For the Rust crate, which needs protoc.
-PROTOC_PACKAGE=grpcio-tools==1.85.1
+PROTOC_PACKAGE=grpcio-tools==1.86.1
 
 suite=$1
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -31,7 +31,7 @@ install_python() {
 
 # Only older releases include the tests. Run them against the current library.
 install_node() {
-    command -v npm >/dev/null || apt_install nodejs npm
+    command -v npm >/dev/null || die "npm is missing: install Node.js 26, and try again"
     command -v openssl >/dev/null || apt_install openssl
     cp "$here"/node-etcd3/* .
     npm ci --silent --no-audit --no-fund

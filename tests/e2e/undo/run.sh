@@ -13,7 +13,7 @@ older_etcd() {
     if [ ! -x "$directory/etcd" ]; then
         go=$(tests/tools/go.sh)
         mkdir -p "$directory"
-        printf 'module older-etcd\n\ngo 1.26.0\n\nrequire go.etcd.io/etcd/server/v3 v%s\n' "$1" >"$directory/go.mod"
+        printf 'module older-etcd\n\ngo 1.27.0\n\nrequire go.etcd.io/etcd/server/v3 v%s\n' "$1" >"$directory/go.mod"
         (cd "$directory" && GOTOOLCHAIN=local CGO_ENABLED=0 GOWORK=off "$go" build -mod=mod -buildvcs=false -trimpath -o etcd go.etcd.io/etcd/server/v3)
     fi
     echo "$directory/etcd"
