@@ -26,7 +26,7 @@ targets=(--workspace --bin metastore --bin metastorectl --test version)
 uncompiled_crates() {
     comm -23 <(cargo tree --quiet --package metastore-server --package metastorectl \
         --edges normal,build --prefix none --format '{p}' | cut -d' ' -f1 | sort -u) \
-        <(find "$binaries/.fingerprint" -mindepth 1 -maxdepth 1 -printf '%f\n' 2>/dev/null | sed 's/-[0-9a-f]*$//' | sort -u)
+        <(find "$binaries/build" -mindepth 1 -maxdepth 1 -printf '%f\n' 2>/dev/null | sort)
 }
 
 # Shows cargo's progress on one line, and passes its other output through.

@@ -7,7 +7,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source tests/tools/common.sh
 binaries=${CARGO_TARGET_DIR:-target}/debug
 
-compiled_libraries() { stat --format '%n %y' "$binaries"/deps/*.rlib; }
+compiled_libraries() { stat --format '%n %y' "$binaries"/build/*/*/out/*.rlib; }
 cargo test --quiet --workspace --no-run
 before=$(compiled_libraries)
 

@@ -151,8 +151,8 @@ fn metastore() -> &'static Path {
         let test = std::env::current_exe().expect("the running test has a path");
         let directory = test
             .ancestors()
-            .nth(2)
-            .expect("tests are in target/<profile>/deps");
+            .nth(5)
+            .expect("tests are in target/<profile>/build/<package>/<hash>/out");
         build_binaries(directory)?;
         Ok(directory.join("metastore"))
     };
