@@ -13,7 +13,7 @@ use metastore_operator::{agent, format_error_chain, manager};
 fn main() -> ExitCode {
     let settings = Settings::parse();
     // Use one crypto provider for the whole process. This only fails if one is already installed.
-    let _ = metastore_certificates::crypto_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     manager::init_logging(settings.log_format);
 
     let runtime = match tokio::runtime::Builder::new_multi_thread()

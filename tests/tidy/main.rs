@@ -108,7 +108,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "etcd-convert",
         "proto revision-model store auth raft-log consensus data-directory etcd-format",
     ),
-    ("object-stores", "certificates"),
+    ("object-stores", ""),
     // One etcd keyspace, and the member that hosts it.
     ("raft-client", "proto telemetry consensus"),
     (

@@ -12,10 +12,10 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use libfuzzer_sys::{fuzz_mutator, fuzz_target, fuzzer_mutate};
 use metastore_certificates::{TrustStore, Usage};
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 

@@ -197,11 +197,7 @@ pub fn client_config(trusted: &[&str], identity: Option<&CertPair>) -> Arc<Clien
         let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).expect("a certificate");
         roots.add(certificate).expect("a CA certificate");
     }
-    #[expect(
-        deprecated,
-        reason = "the server has no post-quantum key exchange either"
-    )]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("the default TLS versions")

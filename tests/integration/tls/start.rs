@@ -3,8 +3,11 @@
 use metastore_tests::binaries::server_under_test;
 use metastore_tests::certificates::{TestCa, client_config, request};
 use metastore_tests::{Binary, MemberBuilder};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 
-use super::Certificates;
+use super::{Certificates, TIMEOUT};
 
 /// A cipher suite that only etcd implements.
 const UNIMPLEMENTED_SUITE: &str = "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA";
@@ -183,7 +186,7 @@ async fn cipher_suites_and_tls_versions_can_be_restricted() {
 
     let trusted = [certificates.issuer.pem()];
     let config_with = |suite| {
-        let mut provider = metastore_certificates::crypto_provider();
+        let mut provider = rustls::crypto::aws_lc_rs::default_provider();
         provider.cipher_suites = vec![suite];
         let mut roots = rustls::RootCertStore::empty();
         let pem = rustls::pki_types::pem::PemObject::from_pem_slice(trusted[0].as_bytes());
@@ -197,7 +200,7 @@ async fn cipher_suites_and_tls_versions_can_be_restricted() {
         std::sync::Arc::new(config)
     };
 
-    use rustls::crypto::ring::cipher_suite as suites;
+    use rustls::crypto::aws_lc_rs::cipher_suite as suites;
     for (suite, is_served) in [
         (suites::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, true),
         (suites::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, false),
@@ -205,6 +208,45 @@ async fn cipher_suites_and_tls_versions_can_be_restricted() {
     ] {
         let client = metastore_tests::Client::tls(&member.address(), config_with(suite));
         assert_eq!(client.put("a", "b").await.is_ok(), is_served, "{suite:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_post_quantum_key_exchange_is_preferred_but_not_required() {
+    use rustls::crypto::aws_lc_rs::{default_provider, kx_group};
+
+    let certificates = Certificates::new();
+    let member = certificates.member().start().await;
+    let post_quantum = kx_group::X25519MLKEM768;
+
+    // The member must choose the last group of each list.
+    for offered in [
+        vec![post_quantum],
+        vec![kx_group::X25519, post_quantum],
+        vec![kx_group::X25519],
+        vec![kx_group::SECP256R1],
+        vec![kx_group::SECP384R1],
+    ] {
+        let expected = offered.last().unwrap().name();
+        let mut provider = default_provider();
+        provider.kx_groups = offered;
+        let mut roots = rustls::RootCertStore::empty();
+        let pem = certificates.issuer.pem().as_bytes();
+        let ca = rustls::pki_types::pem::PemObject::from_pem_slice(pem);
+        roots.add(ca.unwrap()).unwrap();
+        let config = rustls::ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+
+        let socket = TcpStream::connect(member.address()).await.unwrap();
+        let handshake = TlsConnector::from(std::sync::Arc::new(config))
+            .connect("127.0.0.1".try_into().unwrap(), socket);
+        let stream = timeout(TIMEOUT, handshake).await.unwrap().unwrap();
+
+        let chosen = stream.get_ref().1.negotiated_key_exchange_group();
+        assert_eq!(chosen.unwrap().name(), expected);
     }
 }
 

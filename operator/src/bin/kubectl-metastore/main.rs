@@ -76,7 +76,7 @@ enum Verb {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let _ = metastore_certificates::crypto_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     match run(arguments).await {
         Ok(code) => code,
         Err(error) => {

@@ -10,16 +10,15 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, SignatureScheme,
 };
 
-use crate::provider::crypto_provider;
 use crate::{TrustStore, Usage, schemes, verify_tls12, verify_tls13};
 
 /// Builds the TLS configuration of a gRPC client from in-memory certificates.
 ///
 /// # Errors
 /// A rustls error if the crypto provider supports none of the default TLS versions. This cannot
-/// happen with ring.
+/// happen with AWS-LC.
 pub fn client_config(roots: TrustStore, identity: CertifiedKey) -> Result<ClientConfig, Error> {
-    let provider = Arc::new(crypto_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let verifier = server_verifier(move |leaf, intermediates, host, now| {
         roots
             .verify(leaf, intermediates, Usage::Server, now)

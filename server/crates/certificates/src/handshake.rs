@@ -4,16 +4,8 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, alg_id};
 use rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, SignatureScheme};
 
-use crate::signatures::RING;
-use crate::{Certificate, rustcrypto_fallback};
-
-/// The signature schemes that a peer may use.
-#[must_use]
-pub fn schemes() -> Vec<SignatureScheme> {
-    let mut schemes = RING.supported_schemes();
-    schemes.extend(rustcrypto_fallback::SCHEMES);
-    schemes
-}
+use crate::Certificate;
+use crate::signatures::schemes;
 
 /// Verifies a TLS 1.2 handshake signature.
 ///

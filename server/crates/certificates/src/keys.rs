@@ -51,8 +51,9 @@ pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, ParseError> {
         pem::Error::NoItemsFound => ParseError::NoKey,
         other => ParseError::Key(other.to_string()),
     })?;
-    rustls::crypto::ring::sign::any_supported_type(&key)
+    rustls::crypto::aws_lc_rs::sign::any_supported_type(&key)
         .ok()
+        .filter(|key| key.choose_scheme(&crate::schemes()).is_some())
         .or_else(|| rustcrypto_fallback::load(&key))
         .ok_or_else(|| {
             ParseError::Key(format!(
@@ -91,5 +92,31 @@ pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, Pa
         Ok(CertifiedKey::new(chain, key))
     } else {
         Err(ParseError::KeyMismatch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::crypto::aws_lc_rs::sign::any_supported_type;
+
+    use super::*;
+
+    /// `openssl ec -no_public` writes such keys, and Go derives the missing public key.
+    #[test]
+    fn a_private_key_without_its_public_key_is_loaded() {
+        let p256: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
+        let p384: &[u8] = &[0x2b, 0x81, 4, 0, 34];
+        let p521: &[u8] = &[0x2b, 0x81, 4, 0, 35];
+        let element = |tag: u8, contents: &[u8]| [&[tag, contents.len() as u8], contents].concat();
+
+        for (curve, scalar_len) in [(p256, 32), (p384, 48), (p521, 66)] {
+            let version = element(2, &[1]);
+            let scalar = element(4, &vec![1; scalar_len]);
+            let parameters = element(0xa0, &element(6, curve));
+            let key = element(0x30, &[version, scalar, parameters].concat());
+
+            let key = any_supported_type(&PrivateKeyDer::Sec1(key.into())).unwrap();
+            assert!(key.public_key().is_some());
+        }
     }
 }

@@ -6,13 +6,12 @@
 //! signatures, dates, issuers, path lengths, names and usages.
 //!
 //! It opens no sockets, and no files other than the system's CA bundle. Signatures are verified by
-//! ring, or by RustCrypto for key types that ring lacks.
+//! AWS-LC, or by RustCrypto for the keys and digests that AWS-LC lacks.
 //!
 //! ```text
 //! parse, der    parsing                  verify   builds a chain to a trusted CA
 //! names, hosts  SANs, name constraints   keys     our own certificate and key
 //! signatures    signature verification   client   client TLS configuration
-//! provider      the cryptography that rustls uses
 //! ```
 
 mod certificate;
@@ -24,7 +23,6 @@ mod hosts;
 mod keys;
 mod names;
 mod parse;
-mod provider;
 mod rustcrypto_fallback;
 mod signatures;
 mod verify;
@@ -32,8 +30,7 @@ mod verify;
 pub use certificate::{Certificate, Usage, strip_leading_zeros};
 pub use client::{client_config, server_verifier};
 pub use error::{ParseError, VerifyError};
-pub use handshake::{schemes, verify_tls12, verify_tls13};
+pub use handshake::{verify_tls12, verify_tls13};
 pub use keys::{certified_key, signing_key};
-pub use provider::crypto_provider;
-pub use signatures::PublicKey;
+pub use signatures::{PublicKey, schemes};
 pub use verify::TrustStore;

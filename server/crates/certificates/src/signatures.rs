@@ -7,11 +7,11 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{AlgorithmIdentifier, alg_id};
 
 use crate::der::{NULL, Reader, SEQUENCE};
-use crate::provider::crypto_provider;
 use crate::rustcrypto_fallback;
 
-pub(crate) static RING: LazyLock<WebPkiSupportedAlgorithms> =
-    LazyLock::new(|| crypto_provider().signature_verification_algorithms);
+static AWS_LC: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
+    rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms
+});
 
 /// Certificate signature algorithms and their TLS equivalents. The curve in a TLS scheme's name is
 /// ignored, because a certificate's ECDSA signature algorithm specifies only the digest.
@@ -39,6 +39,17 @@ const CURVES: [(&[u8], usize); 4] = [
     (&[0x2b, 0x81, 4, 0, 34], 97),
     (&[0x2b, 0x81, 4, 0, 35], 133),
 ];
+
+/// The signature schemes that a peer may use, in order of preference.
+///
+/// AWS-LC also has ML-DSA. It is not offered, because a peer might then choose a chain whose
+/// certificates are signed with it, and those cannot be verified.
+#[must_use]
+pub fn schemes() -> Vec<SignatureScheme> {
+    let mut schemes = AWS_LC.supported_schemes();
+    schemes.retain(|scheme| CERTIFICATE_ALGORITHMS.iter().any(|(_, it)| it == scheme));
+    schemes
+}
 
 /// Reads the contents of an `AlgorithmIdentifier`: an OID, and at most one parameter.
 pub(crate) fn read_algorithm<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
@@ -145,11 +156,11 @@ impl PublicKey {
         message: &[u8],
         signature: &[u8],
     ) -> bool {
-        let ring_algorithms = RING
+        let algorithms = AWS_LC
             .mapping
             .iter()
             .filter(|(offered, _)| *offered == scheme);
-        ring_algorithms
+        algorithms
             .flat_map(|(_, algorithms)| *algorithms)
             .filter(|algorithm| algorithm.public_key_alg_id().as_ref() == self.algorithm)
             .any(|algorithm| {

@@ -169,7 +169,7 @@ impl<'a> Location<'a> {
     /// If the directory does not exist or the settings are invalid. Fix the configuration.
     pub fn open(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
         // Only fails if a crypto provider is already installed.
-        let _ = metastore_certificates::crypto_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 
         let store: Arc<dyn ObjectStore> = match self.service {
             Service::S3 => self.open_s3()?,

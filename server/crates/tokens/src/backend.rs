@@ -1,13 +1,14 @@
 //! The cryptography backend of `jsonwebtoken`: the same code that signs and verifies for TLS.
 //!
-//! The library's own backends need either aws-lc, a second C build, or RustCrypto in every build.
+//! It therefore accepts the same keys as TLS, such as the RSA keys of 1024 bits that etcd accepts
+//! and the library's own AWS-LC backend does not.
 
+use aws_lc_rs::hmac;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, UnparsedPublicKey};
 use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
 use jsonwebtoken::signature::{Error, Signer, Verifier};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey};
 use metastore_certificates::{PublicKey, signing_key, strip_leading_zeros};
-use ring::hmac;
-use ring::signature::{ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, UnparsedPublicKey};
 use rustls::SignatureScheme;
 use rustls::pki_types::{AlgorithmIdentifier, alg_id};
 use x509_parser::asn1_rs::{Any, FromDer as _};

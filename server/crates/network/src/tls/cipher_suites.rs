@@ -1,7 +1,7 @@
 //! Cipher suites by their Go names, as used by `--cipher-suites`.
 
 use rustls::SupportedCipherSuite;
-use rustls::crypto::ring::cipher_suite as suites;
+use rustls::crypto::aws_lc_rs::cipher_suite as suites;
 
 use super::TlsError;
 
@@ -99,11 +99,11 @@ pub fn check_names(names: &[String]) -> Result<Vec<&str>, TlsError> {
 /// Returns the named suites, or all of them for an empty list.
 pub(super) fn select(names: &[String]) -> Result<Vec<SupportedCipherSuite>, TlsError> {
     if names.is_empty() {
-        return Ok(rustls::crypto::ring::ALL_CIPHER_SUITES.to_vec());
+        return Ok(rustls::crypto::aws_lc_rs::ALL_CIPHER_SUITES.to_vec());
     }
     check_names(names)?;
 
-    let mut selected: Vec<_> = rustls::crypto::ring::ALL_CIPHER_SUITES
+    let mut selected: Vec<_> = rustls::crypto::aws_lc_rs::ALL_CIPHER_SUITES
         .iter()
         .filter(|suite| suite.tls13().is_some())
         .copied()

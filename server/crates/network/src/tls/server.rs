@@ -71,7 +71,7 @@ fn start_handshake_runtime() -> io::Result<Handle> {
 
 /// The crypto provider, restricted to the configured cipher suites.
 pub(super) fn provider(settings: &TlsSettings) -> Result<Arc<CryptoProvider>, TlsError> {
-    let mut provider = metastore_certificates::crypto_provider();
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     provider.cipher_suites = cipher_suites::select(&settings.cipher_suites)?;
     Ok(Arc::new(provider))
 }
