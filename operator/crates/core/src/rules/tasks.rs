@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use metastore_operator_api::conditions::{self, reasons};
-use metastore_operator_api::{ClusterStatus, JobPhase, MirrorPhase, TaskSpec};
+use metastore_operator_api::{ClusterStatus, JobPhase, MirrorPhase, Phase, TaskSpec};
 
 use crate::action::{Action, StateUpdate, TaskStep};
 use crate::classify::{ClusterHealth, observed_member};
@@ -111,7 +111,14 @@ pub fn task_wait_reason(spec: &TaskSpec, cluster: &ClusterStatus) -> Option<Stri
         let condition = all.find(|c| c.type_ == kind && statuses.contains(&c.status.as_str()))?;
         Some(condition.message.clone())
     };
-    let pause = message_if(conditions::PAUSED, &["True"]);
+
+    // A rejected spec stops the operator just as a pause does.
+    let pause = if cluster.phase == Phase::Rejected {
+        let message = message_if(conditions::ACCEPTED, &["False"]);
+        message.map(|message| format!("the cluster's spec is rejected: {message}"))
+    } else {
+        message_if(conditions::PAUSED, &["True"])
+    };
 
     // These tasks need no quorum.
     if spec.recover_quorum.is_some() || spec.restore_in_place.is_some() {

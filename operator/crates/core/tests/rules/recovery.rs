@@ -368,6 +368,27 @@ fn restore_reports_a_pause_and_does_not_start_long_after_it_was_requested() {
 }
 
 #[test]
+fn tasks_report_that_they_wait_for_a_rejected_spec() {
+    let (mut spec, observed) = with_restore_task();
+    spec.maintenance.window = Some(MaintenanceWindow {
+        schedule: "61 * * * *".into(),
+        duration: "1h".into(),
+        time_zone: "UTC".into(),
+    });
+    let status = assert_waits(&spec, &observed).status;
+
+    let recovery = TaskSpec {
+        recover_quorum: Some(Default::default()),
+        ..TaskSpec::default()
+    };
+    // An empty spec stands for the tasks that need a healthy cluster.
+    for task in [&observed.tasks[0].spec, &recovery, &TaskSpec::default()] {
+        let reason = task_wait_reason(task, &status).unwrap();
+        assert!(reason.contains("61 * * * *"), "{reason}");
+    }
+}
+
+#[test]
 fn recovery_does_not_start_long_after_it_was_requested() {
     let (spec, mut observed) = healthy_cluster(3);
     lose_quorum(&mut observed);
