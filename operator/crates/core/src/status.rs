@@ -24,6 +24,7 @@ use crate::queries::{
     slow_reason, voting_members,
 };
 use crate::readiness::{Readiness, condition, truncate_to_seconds};
+use crate::rules::membership::may_be_down_for_certificates;
 use crate::rules::rollout::{
     ROLLOUT_DEFERRED_MESSAGE, is_operator_upgrade_rollout, is_rollout_deferred,
 };
@@ -643,6 +644,9 @@ fn member_problem(
         if !context.spec.recovery.member_replacement.enabled {
             message += ". Failed members are not replaced, because \
                 recovery.memberReplacement.enabled is false";
+        } else if is_replacement_waiting_for_certificates(context) {
+            message += ". No failed member is replaced until it has had time to start with usable \
+                certificates: see the condition CertificatesReady";
         }
         return Some(false_condition(
             worst_damage(status).unwrap_or(reasons::MEMBER_DOWN),
@@ -697,6 +701,11 @@ fn worst_damage(status: &ClusterStatus) -> Option<&'static str> {
 
 fn has_all_members(context: &Context<'_>, status: &ClusterStatus) -> bool {
     [status.ready_replicas, status.voters, status.replicas] == [context.spec.replicas; 3]
+}
+
+fn is_replacement_waiting_for_certificates(context: &Context<'_>) -> bool {
+    let mut voters = voters(context.observed).into_iter();
+    voters.any(|voter| !context.is_serving(voter) && may_be_down_for_certificates(context, voter))
 }
 
 fn all_members_ready(

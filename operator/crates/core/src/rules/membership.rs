@@ -289,7 +289,7 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
 /// Whether missing, broken or expired certificates may be all that keeps a member down. Its volume
 /// is then intact, and a replacement would fail too. Once the certificates are repaired, the member
 /// gets `unhealthyAfter` again, because the kubelet needs time to update the files and restart it.
-fn may_be_down_for_certificates(context: &Context<'_>, voter: &ListedMember) -> bool {
+pub(crate) fn may_be_down_for_certificates(context: &Context<'_>, voter: &ListedMember) -> bool {
     let observed = context.observed;
     if !observed.certificates.is_enabled {
         return false;

@@ -411,3 +411,20 @@ fn no_member_is_replaced_while_none_can_start_with_the_certificates() {
     let later = now() + Duration::from_secs(600);
     assert!(!is_wait(&decide(&spec, &observed, later)));
 }
+
+#[test]
+fn status_says_when_certificates_hold_back_a_replacement() {
+    let (spec, mut observed) = with_member_down_for(3600);
+    let blames_certificates = |observed: &Observation| {
+        let conditions = decide(&spec, observed, now()).status.conditions;
+        let ready = conditions.iter().find(|it| it.type_ == "AllMembersReady");
+        ready.unwrap().message.contains("CertificatesReady")
+    };
+
+    observed.certificates.is_enabled = true;
+    observed.certificates.is_ready = true;
+    assert!(!blames_certificates(&observed));
+
+    observed.certificates.is_ready = false;
+    assert!(blames_certificates(&observed));
+}
