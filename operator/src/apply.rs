@@ -240,6 +240,11 @@ impl Applier<'_> {
             }
             self.write_password(&name, user, password).await?;
         }
+
+        // The StatefulSets are adopted last, because the orphans among them trigger this step.
+        if !self.observed.orphaned_stateful_sets.is_empty() {
+            certificates::adopt_orphans(client, self.cluster).await?;
+        }
         for name in &self.observed.orphaned_stateful_sets {
             let owner_references = Some(vec![self.cluster.owner()]);
             let metadata = ObjectMeta {

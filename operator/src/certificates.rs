@@ -28,7 +28,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 
-use crate::kubernetes::{is_managed, patch_with_deletions, secret_string};
+use crate::kubernetes::{is_managed, merge_metadata, patch_with_deletions, secret_string};
 use crate::member_client::TlsFiles;
 
 const CA_VALIDITY_DAYS: i64 = 3650;
@@ -392,6 +392,25 @@ pub(crate) async fn write(
         let ca_leaves: Vec<_> = ca_leaves.collect();
         if stale.contains(name) || ca_leaves.iter().any(|leaf| stale.contains(&leaf.secret)) {
             reconcile_ca(client, cluster, name, &ca_leaves, stale, now).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the cluster the owner of the certificates that the operator has issued for it, if they
+/// have no owner. They lose it when a cluster is deleted with `--cascade=orphan`.
+pub(crate) async fn adopt_orphans(client: &Client, cluster: &Cluster<'_>) -> kube::Result<()> {
+    let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
+    for leaf in leaves(cluster).iter().filter(|leaf| leaf.ca.is_some()) {
+        if let Some(secret) = api.get_opt(&leaf.secret).await?
+            && is_managed(&secret, cluster.name)
+            && secret.owner_references().is_empty()
+        {
+            let metadata = ObjectMeta {
+                owner_references: Some(vec![cluster.owner()]),
+                ..Default::default()
+            };
+            merge_metadata(&api, &leaf.secret, metadata).await?;
         }
     }
     Ok(())

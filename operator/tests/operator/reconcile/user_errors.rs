@@ -12,6 +12,10 @@ fn exists(world: &World, path: &str) -> bool {
     world.objects.contains_key(path)
 }
 
+fn is_owned_by_cluster(object: &Value) -> bool {
+    object["metadata"]["ownerReferences"][0]["kind"] == "MetaStoreCluster"
+}
+
 fn password(harness: &Harness, secret: &str) -> Value {
     harness.get(&format!("secrets/{secret}"))["data"]["password"].clone()
 }
@@ -521,17 +525,25 @@ async fn cluster_can_be_deleted_after_other_crds_are_removed() {
 #[tokio::test]
 async fn orphaned_members_are_adopted() {
     let harness = three_member_cluster().await;
-    for (path, object) in &mut harness.world().objects {
-        if path.starts_with("statefulsets/") {
-            object["metadata"]["ownerReferences"] = json!([]);
-        }
+    let owned_objects = |harness: &Harness| -> Vec<String> {
+        let world = harness.world();
+        let owned = (world.objects.iter()).filter(|(_, object)| is_owned_by_cluster(object));
+        owned.map(|(path, _)| path.clone()).collect()
+    };
+    let owned_before = owned_objects(&harness);
+    assert!(owned_before.contains(&"secrets/c-peer-tls".to_owned()));
+    let certificate = harness.get("secrets/c-peer-tls")["data"].clone();
+
+    for path in &owned_before {
+        harness.world().object_mut(path)["metadata"]["ownerReferences"] = json!([]);
     }
-    converge(&harness, "no StatefulSet has an owner", |world| {
-        world
-            .all("statefulsets")
-            .all(|(_, set)| set["metadata"]["ownerReferences"][0]["kind"] == "MetaStoreCluster")
+    converge(&harness, "no object has an owner", |world| {
+        (world.all("statefulsets")).all(|(_, set)| is_owned_by_cluster(set))
     })
     .await;
+
+    assert_eq!(owned_objects(&harness), owned_before);
+    assert_eq!(harness.get("secrets/c-peer-tls")["data"], certificate);
 }
 
 /// Kubernetes keeps a deleted PVC only while a Pod uses it, so hibernation must wait until the
