@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use metastore_revision_model::KeyRange;
 use metastore_store::EngineError;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::catch_up;
 use crate::core::Core;
@@ -140,7 +140,7 @@ impl Hub {
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
     pub fn dispatch_step(&self) -> Result<bool, EngineError> {
-        self.shared.with_core(Core::dispatch)
+        self.shared.with_core_fairly(Core::dispatch)
     }
 
     /// One step of [`run_catch_up`](Self::run_catch_up), for simulations. Returns false if no
@@ -157,7 +157,11 @@ impl Hub {
             }
         }
         let made_progress = catch_up::step(&self.shared.core);
-        let wakers = std::mem::take(&mut self.shared.core.lock().wakers);
+
+        let mut core = self.shared.core.lock();
+        let wakers = std::mem::take(&mut core.wakers);
+        // As in `Shared::with_core_fairly`: this thread is about to take the lock again.
+        MutexGuard::unlock_fair(core);
         for waker in wakers {
             waker.wake();
         }

@@ -26,11 +26,30 @@ pub(crate) struct CatchUpSignal {
 impl Shared {
     /// Runs `action` under the `Core` lock, and then wakes the threads that have new work.
     pub(crate) fn with_core<R>(&self, action: impl FnOnce(&mut MutexGuard<'_, Core>) -> R) -> R {
+        self.with_core_and_unlock(action, drop)
+    }
+
+    /// Like [`Self::with_core`], for a thread that takes the lock again and again while it has a
+    /// backlog. It hands the lock to a waiting thread. After an ordinary unlock, it would usually
+    /// have the lock back before that thread has woken up.
+    pub(crate) fn with_core_fairly<R>(
+        &self,
+        action: impl FnOnce(&mut MutexGuard<'_, Core>) -> R,
+    ) -> R {
+        self.with_core_and_unlock(action, MutexGuard::unlock_fair)
+    }
+
+    fn with_core_and_unlock<'a, R>(
+        &'a self,
+        action: impl FnOnce(&mut MutexGuard<'a, Core>) -> R,
+        unlock: impl FnOnce(MutexGuard<'a, Core>),
+    ) -> R {
         let mut core = self.core.lock();
         let result = action(&mut core);
         let wakers = std::mem::take(&mut core.wakers);
         let needs_catch_up = !core.catch_up.is_empty();
-        drop(core);
+        unlock(core);
+
         for waker in wakers {
             waker.wake();
         }
