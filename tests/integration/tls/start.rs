@@ -213,21 +213,22 @@ async fn cipher_suites_and_tls_versions_can_be_restricted() {
 
 #[tokio::test]
 async fn a_post_quantum_key_exchange_is_preferred_but_not_required() {
-    use rustls::crypto::aws_lc_rs::{default_provider, kx_group};
+    use rustls::crypto::aws_lc_rs::default_provider;
+    use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
 
     let certificates = Certificates::new();
     let member = certificates.member().start().await;
-    let post_quantum = kx_group::X25519MLKEM768;
+    let post_quantum = X25519MLKEM768;
 
-    // The member must choose the last group of each list.
-    for offered in [
-        vec![post_quantum],
-        vec![kx_group::X25519, post_quantum],
-        vec![kx_group::X25519],
-        vec![kx_group::SECP256R1],
-        vec![kx_group::SECP384R1],
+    // A client sends its key for the first group. Another choice costs a round trip, which is
+    // worthwhile only for the post-quantum group.
+    for (offered, expected) in [
+        (vec![post_quantum], post_quantum),
+        (vec![X25519, post_quantum], post_quantum),
+        (vec![X25519, SECP256R1, SECP384R1], X25519),
+        (vec![SECP256R1, SECP384R1], SECP256R1),
+        (vec![SECP384R1], SECP384R1),
     ] {
-        let expected = offered.last().unwrap().name();
         let mut provider = default_provider();
         provider.kx_groups = offered;
         let mut roots = rustls::RootCertStore::empty();
@@ -246,7 +247,7 @@ async fn a_post_quantum_key_exchange_is_preferred_but_not_required() {
         let stream = timeout(TIMEOUT, handshake).await.unwrap().unwrap();
 
         let chosen = stream.get_ref().1.negotiated_key_exchange_group();
-        assert_eq!(chosen.unwrap().name(), expected);
+        assert_eq!(chosen.unwrap().name(), expected.name());
     }
 }
 

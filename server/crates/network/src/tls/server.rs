@@ -12,10 +12,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use metastore_certificates::Certificate;
 use rustls::crypto::CryptoProvider;
-use rustls::server::{NoClientAuth, NoServerSessionStorage};
-use rustls::{ServerConfig, SupportedProtocolVersion};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{Acceptor, ClientHello, NoClientAuth, NoServerSessionStorage};
+use rustls::{NamedGroup, ServerConfig, SupportedProtocolVersion};
 use tokio::runtime::{Builder, Handle};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -48,11 +49,32 @@ pub struct AcceptedConnection {
 
 /// Performs server handshakes.
 pub struct ServerTls {
-    acceptor: TlsAcceptor,
+    configs: Arc<Configs>,
     handshake_runtime: Handle,
     revocations: Option<RevocationList>,
     endpoint: Endpoint,
     verifies_sans: bool,
+}
+
+/// Two configurations that differ only in their key exchange groups.
+///
+/// rustls prefers P-384 to X25519 and P-256, even if the client has already sent its key for one of
+/// those. Most clients without a post-quantum key exchange would then need a second round trip and
+/// a much slower curve, which they do not need with etcd. So they are not offered P-384.
+struct Configs {
+    all_groups: Arc<ServerConfig>,
+    without_p384: Arc<ServerConfig>,
+}
+
+impl Configs {
+    fn for_client(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
+        let groups = hello.named_groups().unwrap_or_default();
+        if groups.contains(&NamedGroup::X25519) || groups.contains(&NamedGroup::secp256r1) {
+            Arc::clone(&self.without_p384)
+        } else {
+            Arc::clone(&self.all_groups)
+        }
+    }
 }
 
 /// Starts a runtime for handshakes, which lives as long as the process.
@@ -114,27 +136,38 @@ impl ServerTls {
         let identity = Arc::new(Identity::open(cert_file, key_file)?);
 
         let requires_certificates = settings.requires_client_certificates();
-        let builder = ServerConfig::builder_with_provider(provider(settings)?)
-            .with_protocol_versions(&versions(settings))?;
-        let builder = if requires_certificates {
-            builder.with_client_cert_verifier(Arc::new(Verifier::open(settings)?))
+        let verifier: Arc<dyn ClientCertVerifier> = if requires_certificates {
+            Arc::new(Verifier::open(settings)?)
         } else {
-            builder.with_client_cert_verifier(Arc::new(NoClientAuth))
+            Arc::new(NoClientAuth)
         };
 
-        let mut config = builder.with_cert_resolver(identity);
-        config.alpn_protocols = protocols
-            .iter()
-            .map(|protocol| protocol.as_bytes().to_vec())
-            .collect();
-        if requires_certificates {
-            // A resumed session would not check the certificate again.
-            config.session_storage = Arc::new(NoServerSessionStorage {});
-            config.send_tls13_tickets = 0;
-        }
+        let config_with = |provider: CryptoProvider| -> Result<_, TlsError> {
+            let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
+                .with_protocol_versions(&versions(settings))?
+                .with_client_cert_verifier(Arc::clone(&verifier))
+                .with_cert_resolver(identity.clone());
+            config.alpn_protocols = protocols
+                .iter()
+                .map(|protocol| protocol.as_bytes().to_vec())
+                .collect();
+            if requires_certificates {
+                // A resumed session would not check the certificate again.
+                config.session_storage = Arc::new(NoServerSessionStorage {});
+                config.send_tls13_tickets = 0;
+            }
+            Ok(Arc::new(config))
+        };
+
+        let all_groups = Arc::unwrap_or_clone(provider(settings)?);
+        let mut without_p384 = all_groups.clone();
+        (without_p384.kx_groups).retain(|group| group.name() != NamedGroup::secp384r1);
 
         Ok(Self {
-            acceptor: TlsAcceptor::from(Arc::new(config)),
+            configs: Arc::new(Configs {
+                all_groups: config_with(all_groups)?,
+                without_p384: config_with(without_p384)?,
+            }),
             handshake_runtime: start_handshake_runtime()
                 .map_err(|error| TlsError::Settings(error.to_string()))?,
             revocations: settings.crl_file.as_deref().map(RevocationList::new),
@@ -165,7 +198,12 @@ impl ServerTls {
         stream: BoxedStream,
         remote: &Remote,
     ) -> Option<AcceptedConnection> {
-        let handshake = with_certificate_errors(self.acceptor.accept(stream));
+        let configs = Arc::clone(&self.configs);
+        let handshake = with_certificate_errors(async move {
+            let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+            let config = configs.for_client(&start.client_hello());
+            start.into_stream(config).await
+        });
         let handshake = AbortOnDropHandle::new(self.handshake_runtime.spawn(handshake));
         let handshake = async { handshake.await? };
         let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
