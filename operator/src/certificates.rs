@@ -539,6 +539,11 @@ pub(crate) async fn issue_for_user(
     issue(cluster, &leaf, &ca, kept).map(Some)
 }
 
+/// Generates a P-256 key. rcgen's default is P-384, which makes every handshake slower.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 /// Builds an opaque Secret from string values.
 pub fn secret_object(metadata: ObjectMeta, entries: &[(&str, String)]) -> Secret {
     let data: BTreeMap<_, _> = entries
@@ -911,7 +916,7 @@ pub fn new_ca(cluster: &Cluster<'_>) -> anyhow::Result<(String, String)> {
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters.not_before = now - CLOCK_SKEW;
     parameters.not_after = now + time::Duration::days(CA_VALIDITY_DAYS);
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     Ok((parameters.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
@@ -950,7 +955,7 @@ pub fn sign(
     parameters.not_before = now - CLOCK_SKEW;
     parameters.not_after = now + duration;
 
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     Ok((
         parameters.signed_by(&key, issuer)?.pem(),
         key.serialize_pem(),

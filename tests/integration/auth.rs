@@ -534,7 +534,9 @@ fn write_key(dir: &std::path::Path, method: &str) -> String {
             .to_pkcs8_pem(LineEnding::LF)
             .unwrap()
             .to_string(),
-        "ES256" => rcgen::KeyPair::generate().unwrap().serialize_pem(),
+        "ES256" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem(),
         "ES384" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384)
             .unwrap()
             .serialize_pem(),

@@ -402,7 +402,8 @@ mod tests {
     fn a_token_is_valid_only_between_nbf_and_exp() {
         let dir = tempfile::tempdir().unwrap();
         let key = dir.path().join("key");
-        std::fs::write(&key, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        std::fs::write(&key, pair.serialize_pem()).unwrap();
         let key = key.to_str().unwrap();
         let provider = provider(&[("sign-method", "ES256"), ("priv-key", key)]).unwrap();
         let now = SystemTime::now()
