@@ -24,7 +24,7 @@ use crate::queries::{
     slow_reason, voting_members,
 };
 use crate::readiness::{Readiness, condition, truncate_to_seconds};
-use crate::rules::membership::may_be_down_for_certificates;
+use crate::rules::membership::{may_be_down_for_certificates, name_or_unknown};
 use crate::rules::rollout::{
     ROLLOUT_DEFERRED_MESSAGE, is_operator_upgrade_rollout, is_rollout_deferred,
 };
@@ -644,9 +644,11 @@ fn member_problem(
         if !context.spec.recovery.member_replacement.enabled {
             message += ". Failed members are not replaced, because \
                 recovery.memberReplacement.enabled is false";
-        } else if is_replacement_waiting_for_certificates(context) {
-            message += ". No failed member is replaced until it has had time to start with usable \
-                certificates: see the condition CertificatesReady";
+        } else if let Some(names) = members_waiting_for_certificates(context) {
+            message += &format!(
+                ". The certificates are unusable, or were until recently (see the condition \
+                 CertificatesReady), so these members are not replaced yet: {names}"
+            );
         }
         return Some(false_condition(
             worst_damage(status).unwrap_or(reasons::MEMBER_DOWN),
@@ -703,9 +705,14 @@ fn has_all_members(context: &Context<'_>, status: &ClusterStatus) -> bool {
     [status.ready_replicas, status.voters, status.replicas] == [context.spec.replicas; 3]
 }
 
-fn is_replacement_waiting_for_certificates(context: &Context<'_>) -> bool {
-    let mut voters = voters(context.observed).into_iter();
-    voters.any(|voter| !context.is_serving(voter) && may_be_down_for_certificates(context, voter))
+/// Lists the voters whose replacement waits for the certificates. `None` if there are none.
+fn members_waiting_for_certificates(context: &Context<'_>) -> Option<String> {
+    let names: Vec<_> = voters(context.observed)
+        .into_iter()
+        .filter(|voter| !context.is_serving(voter) && may_be_down_for_certificates(context, voter))
+        .map(|voter| name_or_unknown(context.observed, voter))
+        .collect();
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 fn all_members_ready(

@@ -178,7 +178,7 @@ pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
     ))
 }
 
-fn name_or_unknown<'a>(observed: &Observation, listed: &'a ListedMember) -> &'a str {
+pub(crate) fn name_or_unknown<'a>(observed: &Observation, listed: &'a ListedMember) -> &'a str {
     listed_name(observed, listed).unwrap_or("unknown")
 }
 
