@@ -4,6 +4,8 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::os::unix::ffi::OsStringExt;
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+
 use crate::failure::{ExitCode, Failure};
 
 /// Quotes bytes like Go's `%q`.
@@ -40,15 +42,13 @@ fn push_character(text: &mut String, character: char) {
     }
 }
 
-/// Returns whether a non-ASCII character is printable. Rust's `escape_debug` escapes the same
-/// characters as Go, except that it also escapes a combining mark at the start of a string. The
-/// leading `a` avoids that case.
+/// Returns whether a non-ASCII character is printable. For Go, those are the letters, marks,
+/// numbers, punctuation and symbols.
 fn is_printable(character: char) -> bool {
-    ['a', character]
-        .iter()
-        .collect::<String>()
-        .escape_debug()
-        .eq(['a', character])
+    !matches!(
+        character.general_category_group(),
+        GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other
+    )
 }
 
 /// Parses a Go string literal at the start of `text`. Returns its bytes and the rest.
