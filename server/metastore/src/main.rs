@@ -72,9 +72,7 @@ fn main() -> ExitCode {
             "adjusted --memory-budget-bytes: it must be between 64 MiB and the available memory"
         );
     }
-    if memory.is_low_memory {
-        release_memory_eagerly();
-    }
+    configure_allocator(&memory);
 
     // The umask can only be read by setting it. The member changes it, but a restart must inherit
     // the original.
@@ -128,14 +126,20 @@ fn restart() -> io::Error {
     Command::new(path).arg0(name).args(arguments).exec()
 }
 
-/// Makes mimalloc return freed memory immediately (unless `MIMALLOC_PURGE_DELAY` is set).
+/// Makes mimalloc return freed memory to the kernel after one second instead of four, or at once if
+/// memory is scarce. Until then, that memory counts against the cgroup's limit. mimalloc's
+/// environment variables, such as `MIMALLOC_PURGE_DELAY`, take precedence.
 #[allow(unsafe_code)]
-fn release_memory_eagerly() {
-    use mimalloc::sys::{mi_option_purge_delay, mi_option_set_default};
+fn configure_allocator(memory: &MemoryBudget) {
+    use mimalloc::sys::{mi_option_arena_purge_mult, mi_option_purge_delay, mi_option_set_default};
 
-    // SAFETY: the function takes no pointers and validates `option`. The member has not started its
-    // threads yet.
-    unsafe { mi_option_set_default(mi_option_purge_delay, 0) };
+    let delay_ms = if memory.is_low_memory { 0 } else { 1000 };
+    // SAFETY: the function takes no pointers and validates the option. The member has not started
+    // its threads yet.
+    unsafe {
+        mi_option_set_default(mi_option_purge_delay, delay_ms);
+        mi_option_set_default(mi_option_arena_purge_mult, 1);
+    }
 }
 
 /// Raises the soft file descriptor limit to the hard limit, as the Go runtime does.

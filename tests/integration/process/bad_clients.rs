@@ -288,6 +288,8 @@ async fn unread_list_responses_are_bounded() {
         let builder = MemberBuilder::new(Binary::MetaStore);
         let member = builder
             .flag("--memory-budget-bytes=402653184")
+            // Otherwise the RSS also has up to 100 MiB that were freed within the last second.
+            .env("MIMALLOC_PURGE_DELAY", "0")
             .start()
             .await;
         let client = member.client();
