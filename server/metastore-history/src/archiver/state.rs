@@ -75,16 +75,8 @@ impl Archiver {
             .cluster
             .call(&rpc::STATUS, &StatusRequest::default())
             .await?;
-        let alarm = format!("alarm:{}", AlarmType::Corrupt.as_str_name());
-        // Other errors may quote a key.
-        let is_alarm = |error: &String| {
-            error
-                .split(' ')
-                .find(|field| !field.starts_with("memberID:"))
-                == Some(&alarm)
-        };
         ensure!(
-            !status.errors.iter().any(is_alarm),
+            !status.errors.iter().any(|error| is_corrupt_alarm(error)),
             "the cluster has a CORRUPT alarm, so its data is stale or inconsistent; after a live \
              migration, point --endpoints at the new cluster"
         );
@@ -135,5 +127,37 @@ impl Archiver {
             status.until = Some(crate::text::format_time(progress.uploaded_ms));
         }
         status
+    }
+}
+
+/// Whether an entry of `Status.errors` is a `CORRUPT` alarm, such as `memberID:7 alarm:CORRUPT`.
+///
+/// etcd prints the alarm with Go's protobuf library, which deliberately separates the fields with
+/// one space in some builds and with two in others. The alarm must be at the start of the entry,
+/// because other errors may quote a key.
+fn is_corrupt_alarm(error: &str) -> bool {
+    let mut fields = error.split_whitespace();
+    let first = fields.find(|field| !field.starts_with("memberID:"));
+    first.and_then(|field| field.strip_prefix("alarm:")) == Some(AlarmType::Corrupt.as_str_name())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_alarm_is_recognized_in_every_build_of_etcd() {
+        for alarm in [
+            "memberID:7 alarm:CORRUPT",
+            "memberID:7  alarm:CORRUPT",
+            "memberID:7 alarm:CORRUPT ",
+            "alarm:CORRUPT",
+        ] {
+            assert!(is_corrupt_alarm(alarm), "{alarm:?}");
+        }
+
+        for other in ["memberID:7  alarm:NOSPACE", "the key alarm:CORRUPT", ""] {
+            assert!(!is_corrupt_alarm(other), "{other:?}");
+        }
     }
 }
