@@ -17,8 +17,8 @@ bin=$cache/bin
 checker_sources=$here/../integration/go
 example_sources=$here/../../examples/go
 
-# The installation depends only on this script and on our Go sources.
-checksum=$(cat "$here/install.sh" "$checker_sources"/{,x509/}*.go "$checker_sources"/go.mod "$example_sources"/* | cksum)
+# The installation depends only on these scripts and on our Go sources.
+checksum=$(cat "$here"/{install,go}.sh "$checker_sources"/{,x509/}*.go "$checker_sources"/{,x509/}go.mod "$example_sources"/* | cksum)
 install_dir=$cache/tests-${checksum// /-}
 if [[ -f $install_dir/.installed ]]; then
   echo "$install_dir"
@@ -39,12 +39,13 @@ if [[ -f $install_dir/.installed ]]; then
 fi
 
 export GOTOOLCHAIN=local GOFLAGS='-mod=mod -buildvcs=false -trimpath' CGO_ENABLED=0 GOWORK=off
-go=$("$here/go.sh")
+our_go=$("$here/go.sh")
+etcd_go=$("$here/go.sh" etcd)
 jobs=${METASTORE_TOOLS_JOBS:-$(nproc)}
 
-# build DIR BINARY PACKAGE: builds PACKAGE in DIR into the file BINARY.
+# build GO DIR BINARY PACKAGE: builds PACKAGE in DIR into the file BINARY, with the toolchain GO.
 build() {
-  local dir=$1 binary=$2 package=$3
+  local go=$1 dir=$2 binary=$3 package=$4
   say "building ${binary##*/} from $package"
   (cd "$dir" && nice "$go" build -p "$jobs" -ldflags=-s -o "$binary.new" "$package")
   mv "$binary.new" "$binary"
@@ -55,7 +56,7 @@ mkdir -p "$etcd_module"
 cat >"$etcd_module/go.mod" <<MODULE
 module metastore-oracle
 
-go 1.27.0
+go 1.26.0
 
 require (
 	go.etcd.io/etcd/etcdctl/v3 v$ETCD_VERSION
@@ -70,14 +71,14 @@ tool (
 )
 MODULE
 
-[[ -x $bin/etcd ]] || build "$etcd_module" "$bin/etcd" go.etcd.io/etcd/server/v3
-[[ -x $bin/etcdctl ]] || build "$etcd_module" "$bin/etcdctl" go.etcd.io/etcd/etcdctl/v3
-[[ -x $bin/etcdutl ]] || build "$etcd_module" "$bin/etcdutl" go.etcd.io/etcd/etcdutl/v3
+[[ -x $bin/etcd ]] || build "$etcd_go" "$etcd_module" "$bin/etcd" go.etcd.io/etcd/server/v3
+[[ -x $bin/etcdctl ]] || build "$etcd_go" "$etcd_module" "$bin/etcdctl" go.etcd.io/etcd/etcdctl/v3
+[[ -x $bin/etcdutl ]] || build "$etcd_go" "$etcd_module" "$bin/etcdutl" go.etcd.io/etcd/etcdutl/v3
 # The dependencies of our Go programs are pinned in the source tree, which a test run must not
 # modify.
-GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$checker_sources" "$install_dir/clientv3-check" .
-GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$checker_sources" "$install_dir/x509-cases" ./x509
-GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$example_sources" "$install_dir/go-example" .
+GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$our_go" "$checker_sources" "$install_dir/clientv3-check" .
+GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$etcd_go" "$checker_sources/x509" "$install_dir/x509-cases" .
+GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$our_go" "$example_sources" "$install_dir/go-example" .
 
 # Avoid a pipe: grep exits after the first line, and etcd would then fail to write the rest.
 grep -q "etcd Version: $ETCD_VERSION" <<<"$("$bin/etcd" --version)" || {

@@ -31,13 +31,13 @@ timeout_seconds=120 poll_seconds=0.1
 # create_go_module DIR LINE...: makes a Go module with these lines in its go.mod.
 create_go_module() {
   mkdir -p "$1"
-  { printf 'module older-etcd\n\ngo 1.27.0\n\n'; printf '%s\n' "${@:2}"; } >"$1/go.mod"
+  { printf 'module older-etcd\n\ngo 1.26.0\n\n'; printf '%s\n' "${@:2}"; } >"$1/go.mod"
 }
 
 build_binaries() {
   export GOTOOLCHAIN=local GOFLAGS='-mod=mod -buildvcs=false -trimpath' CGO_ENABLED=0 GOWORK=off
   local minor version dir go
-  go=$("$here/go.sh")
+  go=$("$here/go.sh" etcd)
   for minor in "${!VERSIONS[@]}"; do
     version=${VERSIONS[$minor]} dir=$cache/$version
     [[ -x $dir/etcd && -x $dir/restore ]] && continue

@@ -11,9 +11,9 @@ build_binaries
 older_etcd() {
     local directory=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/etcd-$1 go
     if [ ! -x "$directory/etcd" ]; then
-        go=$(tests/tools/go.sh)
+        go=$(tests/tools/go.sh etcd)
         mkdir -p "$directory"
-        printf 'module older-etcd\n\ngo 1.27.0\n\nrequire go.etcd.io/etcd/server/v3 v%s\n' "$1" >"$directory/go.mod"
+        printf 'module older-etcd\n\ngo 1.26.0\n\nrequire go.etcd.io/etcd/server/v3 v%s\n' "$1" >"$directory/go.mod"
         (cd "$directory" && GOTOOLCHAIN=local CGO_ENABLED=0 GOWORK=off "$go" build -mod=mod -buildvcs=false -trimpath -o etcd go.etcd.io/etcd/server/v3)
     fi
     echo "$directory/etcd"
