@@ -288,12 +288,19 @@ fn config_file_errors_match_etcd() {
         "name: [a]\n",
         "name: off\n",
         "name: 010\n",
-        // The next four files must fail only on the heartbeat interval, which shows that their
+        // The next ten files must fail only on the heartbeat interval, which shows that their
         // other settings parse.
         "name: a\nname: b\nheartbeat-interval: 300\n",
         "Name: a\npre-vote: no\nheartbeat-interval: 300\n",
         "snapshot-count: 1e4\nheartbeat-interval: 300\n",
         "max-txn-ops: 010\nquota-backend-bytes: 8589934592.0\nheartbeat-interval: 300\n",
+        "max-txn-ops: 0128\nheartbeat-interval: 300\n",
+        "initial-cluster-token: 0x0123456789abcdef0123\nheartbeat-interval: 300\n",
+        "name: 3e8712\nheartbeat-interval: 300\n",
+        "unknown-key: 123456789012345678901234\nheartbeat-interval: 300\n",
+        "heartbeat-interval: 300\n---\n",
+        "heartbeat-interval: 300\n---\nheartbeat-interval: x\n",
+        "name: 123456789012345678901234\n",
         "initial-cluster-state: x\n",
         "peer-transport-security: 1\n",
         "feature-gates: Nmae=true\n",

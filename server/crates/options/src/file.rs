@@ -8,7 +8,7 @@ use super::options::{
 };
 use super::settings::{SettingKey, Settings};
 use super::value::{Kind, Value};
-use super::{ConfigError, Notice};
+use super::{ConfigError, Notice, yaml};
 
 /// Keys that contain nested keys.
 const SECTIONS: &[&str] = &[
@@ -27,17 +27,19 @@ pub(crate) fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, C
         return Ok(settings);
     }
 
-    // Accept duplicate keys and numbers like 010, as etcd's YAML library does. Keep file snippets
-    // out of the log.
-    let options = serde_saphyr::options! {
-        duplicate_keys: serde_saphyr::options::DuplicateKeyPolicy::LastWins,
-        legacy_octal_numbers: true,
-        with_snippet: false,
-    };
-    let document: Json = serde_saphyr::from_str_with_options(text, options)
+    let documents = yaml::to_json(text)
         .map_err(|error| ConfigError::invalid(format!("error converting YAML to JSON: {error}")))?;
 
-    let root = match document {
+    // etcd silently ignores all documents but the first.
+    let mut documents = documents.into_iter();
+    let first = documents.next().unwrap_or_default();
+    if documents.any(|document| !document.is_null()) {
+        notices.push(Notice::warn(
+            "ignoring all but the first YAML document in the configuration file; `---` starts a new document",
+        ));
+    }
+
+    let root = match first {
         Json::Null => return Ok(settings),
         Json::Object(root) => root,
         other => {
@@ -226,10 +228,18 @@ fn signed(json: &Json) -> Option<i64> {
     // Above 2^53, an `f64` cannot represent every integer.
     const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
     json.as_i64().or_else(|| {
-        let number = json.as_f64()?;
+        let number = json.as_f64().or_else(|| zero_padded_decimal(json))?;
         let is_exact = number.fract() == 0.0 && number.abs() <= MAX_EXACT_INTEGER;
         is_exact.then_some(number as i64)
     })
+}
+
+/// Reads a number such as `0128`, whose leading zero cannot mean octal because of a digit 8 or 9.
+/// etcd reads it as a decimal number, whereas our YAML parser returns it as a string.
+fn zero_padded_decimal(json: &Json) -> Option<f64> {
+    let text = json.as_str()?;
+    let is_zero_padded = text.trim_start_matches(['+', '-']).starts_with('0');
+    (is_zero_padded && text.contains(['8', '9'])).then(|| text.replace('_', "").parse().ok())?
 }
 
 fn unsigned(json: &Json) -> Option<u64> {
@@ -360,6 +370,63 @@ mod tests {
         assert_eq!(options.quota_backend_bytes, Some(8_589_934_592));
         assert!(!options.pre_vote);
         assert!(notices.is_empty());
+    }
+
+    #[test]
+    fn strings_that_look_like_huge_numbers_keep_their_spelling() {
+        for token in [
+            "0x0123456789abcdefABCD",
+            "-0xffffffffffffffff",
+            "0x0123456789abcdef0123456789abcdef01234567",
+            "3e8712",
+            "-12E456",
+        ] {
+            for text in [
+                format!("initial-cluster-token: {token}"),
+                format!("\u{feff}# Zürich\r\ninitial-cluster-token:  {token} # random\r\n"),
+                format!("{{name: 東京, initial-cluster-token: {token}}}"),
+                format!("shared: &token {token}\ninitial-cluster-token: *token\n"),
+                format!("shared: &keys\n  initial-cluster-token: {token}\n<<: *keys\n"),
+            ] {
+                let (settings, _) = parse_with_notices(&text).expect(&text);
+                assert_eq!(settings.options().initial_cluster_token, token, "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_huge_number_under_an_unknown_key_is_skipped() {
+        let (_, notices) = parse_with_notices("serial: 123456789012345678901234\n").expect("valid");
+        assert_eq!(notices.len(), 1);
+    }
+
+    #[test]
+    fn a_number_with_a_leading_zero_is_decimal_if_it_cannot_be_octal() {
+        let (settings, _) =
+            parse_with_notices("max-txn-ops: 0128\nquota-backend-bytes: +08_589_934_592\n")
+                .expect("valid");
+        assert_eq!(settings.options().max_txn_ops, 128);
+        assert_eq!(settings.options().quota_backend_bytes, Some(8_589_934_592));
+
+        for text in ["max-txn-ops: '010'", "max-txn-ops: '8'", "max-txn-ops: -08"] {
+            parse_with_notices(text).expect_err(text);
+        }
+    }
+
+    #[test]
+    fn only_the_first_document_is_read() {
+        let (settings, notices) = parse_with_notices("---\nname: a\n---\n").expect("valid");
+        assert_eq!(settings.options().name, "a");
+        assert!(notices.is_empty(), "{notices:?}");
+
+        for (text, name) in [
+            ("name: a\n---\nname: b\n", "a"),
+            ("---\n---\nname: b\n", "default"),
+        ] {
+            let (settings, notices) = parse_with_notices(text).expect(text);
+            assert_eq!(settings.options().name, name);
+            assert_eq!(notices.len(), 1, "{text}");
+        }
     }
 
     #[test]

@@ -26,6 +26,7 @@ mod tls;
 mod typed;
 mod validate;
 mod value;
+mod yaml;
 
 use std::ffi::OsString;
 use std::path::Path;
