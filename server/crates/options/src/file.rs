@@ -430,6 +430,21 @@ mod tests {
     }
 
     #[test]
+    fn a_block_scalar_ends_with_a_line_feed_only_if_the_file_has_one() {
+        for (text, name) in [
+            ("name: >\n  é", "é"),
+            ("name: |\r\n  'a'", "'a'"),
+            ("name: |+\n  a\n  b", "a\nb"),
+            ("name: >\n  a\n", "a\n"),
+            ("name: |\n  a\ndata-dir: |\n  a", "a\n"),
+            ("name: \"a\\n\"", "a\n"),
+        ] {
+            let (settings, _) = parse_with_notices(text).expect(text);
+            assert_eq!(settings.options().name, name, "{text:?}");
+        }
+    }
+
+    #[test]
     fn nested_keys_set_their_options() {
         let (settings, notices) = parse_with_notices(
             "client-transport-security:\n  cert-file: a.crt\n  allowed-hostname: [x]\n  allowed-cn: [root]\npeer-transport-security:\n  auto-tls: true\nsocket-options:\n  reuse-port: true\n",

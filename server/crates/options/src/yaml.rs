@@ -6,8 +6,8 @@ use std::fmt;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Number, Value as Json};
-use serde_saphyr::Spanned;
 use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
+use serde_saphyr::{Span, Spanned};
 
 /// Returns one JSON value for each YAML document in the text. A line `---` separates documents.
 ///
@@ -45,7 +45,14 @@ enum Node {
 }
 
 fn convert(node: Spanned<Node>, text: &str) -> Json {
+    let span = node.defined.span();
     match node.value {
+        Node::Scalar(Json::String(mut value)) => {
+            if has_added_line_feed(&value, span, text) {
+                value.pop();
+            }
+            Json::String(value)
+        }
         Node::Scalar(value) => value,
         Node::Sequence(items) => items.into_iter().map(|item| convert(item, text)).collect(),
         Node::Mapping(entries) => entries
@@ -55,7 +62,6 @@ fn convert(node: Spanned<Node>, text: &str) -> Json {
         // etcd reads such a value as a floating-point number if that is possible, and otherwise as
         // the string that was written.
         Node::OutOfRange => {
-            let span = node.defined.span();
             let written: String = text
                 .chars()
                 .skip(span.offset() as usize)
@@ -67,6 +73,23 @@ fn convert(node: Spanned<Node>, text: &str) -> Json {
                 .map_or(Json::String(written), Json::Number)
         }
     }
+}
+
+/// Whether the parser has added a line feed to `value` that is not in the file.
+///
+/// It does so if the file ends within a block scalar (`key: >` or `key: |`), without a final line
+/// break. etcd adds none. With `data-dir` as the last key, the member would otherwise start in
+/// a new, empty directory.
+fn has_added_line_feed(value: &str, span: Span, text: &str) -> bool {
+    let Some(value) = value.strip_suffix('\n') else {
+        return false;
+    };
+
+    // Only a block scalar contains its last line exactly as written: a quoted one lacks the quote.
+    let last_line = text.rsplit(['\n', '\r']).next().unwrap_or_default();
+    let last_line = last_line.trim_start_matches(' ');
+    let ends_the_file = span.offset() + span.len() >= text.chars().count() as u64;
+    ends_the_file && !last_line.is_empty() && value.ends_with(last_line)
 }
 
 impl<'de> Deserialize<'de> for Node {
