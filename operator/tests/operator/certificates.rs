@@ -84,6 +84,22 @@ fn leaf_secret(ca: &CertificateAuthority) -> Secret {
     secret_object(Default::default(), &entries)
 }
 
+/// A new release of rcgen once changed the default to P-384, which makes every handshake slower.
+#[test]
+fn the_ca_and_its_certificates_have_p256_keys() {
+    with_cluster(0, |cluster| {
+        let ca = test_ca(cluster);
+        let issuer = ca.issuer().unwrap();
+        let (_, leaf_key) = sign(&leaf(&["c.n.svc"]), &issuer, Duration::from_secs(60)).unwrap();
+        let (_, ca_key) = &ca.current;
+
+        for key in [ca_key, &leaf_key] {
+            let key = rcgen::KeyPair::from_pem(key).unwrap();
+            assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        }
+    });
+}
+
 #[test]
 fn certificate_is_reissued_for_a_new_name_and_before_expiry() {
     with_cluster(0, |cluster| {
