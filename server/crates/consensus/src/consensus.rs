@@ -523,8 +523,8 @@ impl Consensus {
         self.inner.leadership.status()
     }
 
-    /// Subscribes to the status. It is updated immediately when the leader, term or membership
-    /// changes, and otherwise once per heartbeat interval.
+    /// Subscribes to the status. It is updated immediately when the role, term or membership
+    /// changes or a follower finds its leader, and otherwise once per heartbeat interval.
     pub fn watch_status(&self) -> watch::Receiver<ConsensusStatus> {
         self.inner.status.clone()
     }

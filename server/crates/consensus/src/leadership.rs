@@ -16,6 +16,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use openraft::type_config::alias::{InstantOf, WatchReceiverOf};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::apply::AppliedWatermark;
@@ -43,6 +44,8 @@ struct LeaderContact {
 #[derive(Default)]
 pub(crate) struct ContactTracker {
     last_contact: Mutex<Option<LeaderContact>>,
+    /// Notified whenever `last_contact` is updated.
+    contact_recorded: Notify,
     /// When this member last granted a vote. That restarts the election timer, to give the
     /// candidate time to win.
     voted_at: Mutex<Option<Instant>>,
@@ -59,7 +62,14 @@ impl ContactTracker {
                 term,
                 at: now,
             });
+            self.contact_recorded.notify_one();
         }
+    }
+
+    /// Waits for [`Self::record_contact`]. Returns at once if there was a contact since the last
+    /// wait, so none is missed. Only one task may wait.
+    pub(crate) async fn wait_for_contact(&self) {
+        self.contact_recorded.notified().await;
     }
 
     /// Records a vote granted to another member.

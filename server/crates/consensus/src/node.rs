@@ -593,8 +593,13 @@ impl PeriodicWork {
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut last_state = None;
         loop {
+            // A follower has a leader once it has accepted a message from it, which can be after
+            // openraft's metrics have changed. Publish that at once: until then, clients that
+            // require a leader are rejected, and requests for the leader wait.
+            let is_leaderless = self.status_sender.borrow().leader.is_none();
             let (exited, is_tick) = tokio::select! {
                 changed = changes.changed() => (changed.is_err(), false),
+                () = self.contact.wait_for_contact(), if is_leaderless => (false, false),
                 due = interval.tick() => {
                     self.count_late_heartbeat(due);
                     (false, true)
@@ -606,7 +611,9 @@ impl PeriodicWork {
                 self.leadership.role(),
                 *self.leadership.membership().log_id(),
             ));
-            if std::mem::replace(&mut last_state, state) == state && !is_tick && !exited {
+            let has_changed = std::mem::replace(&mut last_state, state) != state;
+            let has_found_leader = is_leaderless && self.leadership.leader().is_some();
+            if !(has_changed || has_found_leader || is_tick || exited) {
                 continue;
             }
 

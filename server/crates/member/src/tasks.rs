@@ -321,13 +321,22 @@ pub async fn publish(member: Arc<Member>) {
 /// Waits until this member has caught up with the leader and, unless it is a learner, can vote.
 /// Returns false on shutdown.
 pub async fn catch_up(member: &Member) -> bool {
-    while member.replication.catch_up_with_leader().await.is_err() || member.is_pending_voter() {
-        if !member.replication.sleep(RETRY_INTERVAL).await {
+    let replication = &member.replication;
+    let attempt = async || {
+        replication.catch_up_with_leader().await?;
+        // The status is published by another task. A member that reported ready before that would
+        // reject its first clients with `no leader`.
+        let timeout = replication.election_timeout();
+        replication.wait_for_leader(timeout).await
+    };
+
+    while attempt().await.is_err() || member.is_pending_voter() {
+        if !replication.sleep(RETRY_INTERVAL).await {
             return false;
         }
         tracing::info!(
             "applied-index" = member.applied_index(),
-            "has-leader" = member.replication.leader().is_some(),
+            "has-leader" = replication.leader().is_some(),
             "pending-voter" = member.is_pending_voter(),
             "catching up before serving clients"
         );

@@ -529,6 +529,63 @@ async fn a_crashed_leader_is_replaced_immediately() {
     }
 }
 
+/// Asserts for `duration` that no member's published status lacks a leader that the member already
+/// knows. The API rejects requests with `no leader` based on the published status.
+async fn assert_leader_is_published(cluster: &SimulatedCluster, duration: Duration, seed: u64) {
+    let end = Instant::now() + duration;
+    let mut in_sync_at = BTreeMap::new();
+    while Instant::now() < end {
+        for (member, consensus) in &cluster.members {
+            let published = consensus.watch_status().borrow().leader;
+            let in_sync_at = in_sync_at.entry(member).or_insert_with(Instant::now);
+            if published.is_some() || consensus.leader().is_none() {
+                *in_sync_at = Instant::now();
+            }
+            assert!(
+                in_sync_at.elapsed() < IMMEDIATE,
+                "member {member} has not published its leader; random_seed = {seed}"
+            );
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+
+    for (member, consensus) in &cluster.members {
+        assert!(
+            consensus.leader().is_some(),
+            "member {member} has no leader; random_seed = {seed}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_is_published_without_waiting_for_a_heartbeat() {
+    let seed = metastore_mutations::seed();
+    let cluster = SimulatedCluster::start(default_options(), Duration::from_millis(1), seed).await;
+    assert_leader_is_published(&cluster, Duration::from_secs(10), seed).await;
+
+    for _ in 0..5 {
+        let leader = cluster.leader().await;
+        let target = MemberId(leader % 3 + 1);
+        let transfer = cluster.members[&leader].transfer_leader(target, Duration::from_secs(5));
+        let observation = assert_leader_is_published(&cluster, Duration::from_millis(330), seed);
+        let (transferred, ()) = tokio::join!(transfer, observation);
+        transferred.unwrap();
+    }
+}
+
+/// After a pause, a follower can regain its leader without any change of term or role.
+#[tokio::test(start_paused = true)]
+async fn a_regained_leader_is_published_without_waiting_for_a_heartbeat() {
+    let seed = metastore_mutations::seed();
+    // Two lengths, so that at least one pause ends between two heartbeats.
+    for pause in [1130, 1170].map(Duration::from_millis) {
+        let (cluster, leader) = start_with_leader(default_options(), seed).await;
+        let follower = leader % 3 + 1;
+        *cluster.pipes.paused.lock() = Some((follower, Instant::now() + pause));
+        assert_leader_is_published(&cluster, Duration::from_secs(6), seed).await;
+    }
+}
+
 /// The leader crashes, and only the recovering member could win an election. Neither its timers,
 /// openraft's, the detection of the crash nor an explicit request may start one.
 #[tokio::test(start_paused = true)]
