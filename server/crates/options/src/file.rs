@@ -445,6 +445,40 @@ mod tests {
     }
 
     #[test]
+    fn merge_keys_take_effect_in_the_order_of_the_file() {
+        let anchors = "a: &a {name: a}\nb: &b {name: b}\nc: &c {name: c, <<: *b}\n";
+        for (text, name) in [
+            ("<<: *a\nname: explicit", "explicit"),
+            ("name: explicit\n<<: *a", "a"),
+            ("<<: *a\n<<: *b", "b"),
+            ("<<: [*a, *b]", "a"),
+            ("<<: *c", "b"),
+            ("<<: {name: first, name: second}", "second"),
+            ("name: explicit\n'<<': *a", "explicit"),
+        ] {
+            let (settings, _) = parse_with_notices(&format!("{anchors}{text}")).expect(text);
+            assert_eq!(settings.options().name, name, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_merge_key_without_a_mapping_is_rejected() {
+        for text in ["<<: a", "<<:", "<<: [*a, b]", "<<: [[*a]]"] {
+            let error = parse_with_notices(&format!("a: &a {{name: a}}\n{text}")).expect_err(text);
+            assert!(error.to_string().contains("line 2"), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn invalid_yaml_is_rejected_with_the_line_but_without_its_text() {
+        let error = parse_with_notices("name: a\ndiscovery-password: 'secret'# comment\n")
+            .expect_err("a comment needs a space before it")
+            .to_string();
+        assert!(error.contains("line 2"), "{error}");
+        assert!(!error.contains("secret"), "{error}");
+    }
+
+    #[test]
     fn nested_keys_set_their_options() {
         let (settings, notices) = parse_with_notices(
             "client-transport-security:\n  cert-file: a.crt\n  allowed-hostname: [x]\n  allowed-cn: [root]\npeer-transport-security:\n  auto-tls: true\nsocket-options:\n  reuse-port: true\n",

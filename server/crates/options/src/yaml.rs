@@ -1,12 +1,11 @@
 //! Converts the YAML of a configuration file to JSON, as etcd does before it reads the keys.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_json::{Number, Value as Json};
-use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
+use serde_json::{Map, Number, Value as Json};
+use serde_saphyr::options::{DuplicateKeyPolicy, MergeKeyPolicy, NonFiniteFloatPolicy};
 use serde_saphyr::{Span, Spanned};
 
 /// Returns one JSON value for each YAML document in the text. A line `---` separates documents.
@@ -15,22 +14,25 @@ use serde_saphyr::{Span, Spanned};
 ///
 /// The text is not valid YAML. The error names the line, but does not quote it, because the file
 /// can contain passwords.
-pub(crate) fn to_json(text: &str) -> Result<Vec<Json>, serde_saphyr::Error> {
+pub(crate) fn to_json(text: &str) -> Result<Vec<Json>, String> {
     // The parser's offsets do not count a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
 
     // Accept what etcd's YAML library accepts, such as duplicate keys and numbers like 010.
     let options = serde_saphyr::options! {
         bom_inside_document_as_content: true,
-        duplicate_keys: DuplicateKeyPolicy::LastWins,
+        // `convert_mapping` handles duplicate keys and merge keys.
+        duplicate_keys: DuplicateKeyPolicy::PassThrough,
+        merge_keys: MergeKeyPolicy::AsOrdinary,
         legacy_octal_numbers: true,
         non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
         skip_null_documents: false,
         with_snippet: false,
     };
-    let documents: Vec<_> = serde_saphyr::from_str_multiple_with_options(text, options)?;
+    let documents: Vec<_> = serde_saphyr::from_str_multiple_with_options(text, options)
+        .map_err(|error| error.to_string())?;
     let documents = documents.into_iter().map(|root| convert(root, text));
-    Ok(documents.collect())
+    documents.collect()
 }
 
 /// A YAML node. Parsing straight into [`Json`] would reject the whole file because of one number
@@ -41,12 +43,15 @@ enum Node {
     /// host names can look like that: `0x0123456789abcdef0123`, or `3e8712`.
     OutOfRange,
     Sequence(Vec<Spanned<Self>>),
-    Mapping(BTreeMap<String, Spanned<Self>>),
+    /// In the order of the file, including duplicate keys.
+    Mapping(Vec<Entry>),
 }
 
-fn convert(node: Spanned<Node>, text: &str) -> Json {
+type Entry = (Spanned<String>, Spanned<Node>);
+
+fn convert(node: Spanned<Node>, text: &str) -> Result<Json, String> {
     let span = node.defined.span();
-    match node.value {
+    Ok(match node.value {
         Node::Scalar(Json::String(mut value)) => {
             if has_added_line_feed(&value, span, text) {
                 value.pop();
@@ -54,11 +59,11 @@ fn convert(node: Spanned<Node>, text: &str) -> Json {
             Json::String(value)
         }
         Node::Scalar(value) => value,
-        Node::Sequence(items) => items.into_iter().map(|item| convert(item, text)).collect(),
-        Node::Mapping(entries) => entries
+        Node::Sequence(items) => items
             .into_iter()
-            .map(|(key, value)| (key, convert(value, text)))
-            .collect(),
+            .map(|item| convert(item, text))
+            .collect::<Result<_, _>>()?,
+        Node::Mapping(entries) => Json::Object(convert_mapping(entries, text)?),
         // etcd reads such a value as a floating-point number if that is possible, and otherwise as
         // the string that was written.
         Node::OutOfRange => {
@@ -72,7 +77,45 @@ fn convert(node: Spanned<Node>, text: &str) -> Json {
                 .and_then(Number::from_f64)
                 .map_or(Json::String(written), Json::Number)
         }
+    })
+}
+
+/// Applies the entries in order, so that a later value replaces an earlier one.
+///
+/// In etcd, that also holds for the values that a merge key (`<<: *shared`) copies from another
+/// mapping. The YAML specification, and with it the parser, would prefer an explicit key wherever
+/// it stands, so the same file could name another data directory here than in etcd.
+fn convert_mapping(entries: Vec<Entry>, text: &str) -> Result<Map<String, Json>, String> {
+    const MERGE_KEY: &str = "<<";
+
+    let mut mapping = Map::new();
+    for (key, value) in entries {
+        let value = convert(value, text)?;
+
+        // In quotes, `<<` is an ordinary key.
+        let is_unquoted = key.defined.span().len() == MERGE_KEY.len() as u64;
+        if key.value != MERGE_KEY || !is_unquoted {
+            mapping.insert(key.value, value);
+            continue;
+        }
+
+        let sources = match value {
+            Json::Array(sources) => sources,
+            source => vec![source],
+        };
+        // Within a list, the first mapping wins.
+        for source in sources.into_iter().rev() {
+            let Json::Object(source) = source else {
+                return Err(format!(
+                    "the merge key `<<` at line {} needs a mapping or a list of mappings, as in \
+                     `<<: *name`",
+                    key.defined.line()
+                ));
+            };
+            mapping.extend(source);
+        }
     }
+    Ok(mapping)
 }
 
 /// Whether the parser has added a line feed to `value` that is not in the file.
@@ -143,7 +186,8 @@ impl<'de> Visitor<'de> for NodeVisitor {
         Vec::deserialize(SeqAccessDeserializer::new(items)).map(Node::Sequence)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<Node, A::Error> {
-        BTreeMap::deserialize(MapAccessDeserializer::new(entries)).map(Node::Mapping)
+    fn visit_map<A: MapAccess<'de>>(self, mut mapping: A) -> Result<Node, A::Error> {
+        let entries = std::iter::from_fn(|| mapping.next_entry().transpose());
+        entries.collect::<Result<_, _>>().map(Node::Mapping)
     }
 }
