@@ -1,4 +1,4 @@
-//! Failover on a partially broken network.
+//! Leader changes, mostly on a partially broken network.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use metastore_tests::{
     Binary, Client, Cluster, Member, MemberBuilder, eventually, http, scaled_timeout,
 };
 
-use super::with_test_timeout;
+use super::{watch_with_leader, with_test_timeout};
 use crate::support::{member_id, peers, retry};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,6 +59,34 @@ async fn move_leader(cluster: &Cluster, to: usize) {
             })
             .await;
         result.map_err(|status| status.to_string())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_has_a_leader_once_it_is_ready_or_has_transferred_the_leadership() {
+    with_test_timeout(async {
+        // Rare heartbeats, so that a member which waits for the next one is caught doing so.
+        let flags = ["--heartbeat-interval=1000", "--election-timeout=5000"];
+        let cluster = Cluster::start_with(server_under_test(), 3, &flags).await;
+        for client in cluster.clients() {
+            let watch = watch_with_leader(&client, "key").await;
+            watch.expect("a member that is ready has a leader");
+        }
+
+        for _ in 0..10 {
+            let leader = cluster.leader().await;
+            let target_id = member_id(&cluster.members[(leader + 1) % 3]).await;
+            let mut maintenance = cluster.members[leader].client().maintenance;
+            let request = pb::MoveLeaderRequest {
+                target_id,
+                member: 0,
+            };
+            maintenance.move_leader(request).await.unwrap();
+
+            let status = maintenance.status(pb::StatusRequest::default()).await;
+            assert_eq!(status.unwrap().into_inner().leader, target_id);
+        }
     })
     .await;
 }

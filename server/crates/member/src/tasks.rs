@@ -152,7 +152,7 @@ async fn propose_until_done(member: &Arc<Member>, request: Request, what: &str) 
 pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap>) {
     let mut status = member.replication.watch_status();
     let mut leader_term = None;
-    let mut known_leader = None;
+    let mut known_leadership = None;
     let mut lost_leader_at = None;
 
     loop {
@@ -160,7 +160,10 @@ pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap
             let current = status.borrow_and_update();
             (current.leader, current.is_leader, current.term)
         };
-        if leader != known_leader {
+        // Compare the terms too: the moment without a leader can be too short to be seen here, and
+        // the same member can be elected again.
+        let leadership = leader.map(|leader| (leader, term));
+        if leadership != known_leadership {
             if leader.is_some() {
                 member.replication.record_election();
                 tracing::info!(
@@ -180,8 +183,8 @@ pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap
             if is_leader {
                 record_leadership(&member, lost_leader_at);
             }
-            lost_leader_at = known_leader.map(|_| tokio::time::Instant::now());
-            known_leader = leader;
+            lost_leader_at = leader.is_none().then(tokio::time::Instant::now);
+            known_leadership = leadership;
         }
 
         if is_leader && leader_term != Some(term) {

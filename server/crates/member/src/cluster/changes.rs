@@ -175,7 +175,14 @@ impl Member {
             .transfer_leader(target, timeout)
             .await
         {
-            Ok(()) => Ok(()),
+            Ok(()) => {
+                // As in etcd, a `Status` call after the response names the new leader. The transfer
+                // has succeeded even if this wait fails.
+                let mut status = self.replication.watch_status();
+                let published = status.wait_for(|status| status.leader == Some(target));
+                let _ = tokio::time::timeout(self.replication.election_timeout(), published).await;
+                Ok(())
+            }
             Err(TransferError::NotLeader { .. }) => Err(EtcdError::NotLeader.into()),
             Err(_) => Err(RequestError::Unknown(
                 "etcdserver: request timed out, leader transfer took too long".to_owned(),
