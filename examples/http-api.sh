@@ -10,6 +10,8 @@ etag() { curl --silent --head --max-time 10 "$1" | tr -d '\r' | awk 'tolower($1)
 echo "== write and read raw bytes"
 http -X PUT "$url/kv/http/colour" --data-binary blue
 http "$url/kv/http/colour"; echo
+# An ETag is the revision of the key's last change, in quotes.
+first_revision=$(etag "$url/kv/http/colour" | tr -d '"')
 
 echo "== update it only if it has not changed"
 last_etag=$(etag "$url/kv/http/colour")
@@ -30,9 +32,9 @@ echo "== a key with a TTL"
 http -X PUT "$url/kv/http/session?ttl=60" --data-binary here
 http "$url/kv?prefix=http/&values=true"; echo
 
-echo "== the changes since revision 1, as server-sent events"
+echo "== the changes since the first write, as server-sent events"
 # head closes the pipe, which curl reports as an error.
-{ curl --silent --no-buffer --max-time 10 "$url/kv?prefix=http/&since=1" \
+{ curl --silent --no-buffer --max-time 10 "$url/kv?prefix=http/&since=$first_revision" \
     -H "Accept: text/event-stream" || true; } | head -n 7
 
 echo "== clean up"

@@ -10,7 +10,9 @@ base64_of() { printf '%s' "$1" | base64; }
 key=$(base64_of json/colour)
 
 echo "== a key"
-call kv/put "{\"key\":\"$key\",\"value\":\"$(base64_of blue)\"}"
+put=$(call kv/put "{\"key\":\"$key\",\"value\":\"$(base64_of blue)\"}")
+echo "$put"
+revision=$(sed 's/.*"revision":"\([0-9]*\)".*/\1/' <<<"$put")
 call kv/range "{\"key\":\"$key\"}"
 
 echo "== update the key only if it has not changed"
@@ -20,10 +22,11 @@ call kv/txn "{
   \"failure\": [{\"request_range\":{\"key\":\"$key\"}}]
 }"
 
-echo "== the first two responses of a watch from revision 1"
+echo "== the first two responses of a watch from the first write"
 # head closes the pipe, which curl reports as an error.
 { curl --silent --no-buffer --max-time 10 "$url/v3/watch" \
-    --data "{\"create_request\":{\"key\":\"$key\",\"start_revision\":\"1\"}}" || true; } | head -n 2
+    --data "{\"create_request\":{\"key\":\"$key\",\"start_revision\":\"$revision\"}}" || true; } |
+  head -n 2
 
 echo "== acquire a lock with the default 60 s lease, and release it"
 lock=$(call lock/lock "{\"name\":\"$(base64_of json/lock)\"}")

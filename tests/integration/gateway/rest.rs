@@ -468,14 +468,16 @@ async fn the_examples_run_as_written() {
         let tools = metastorectl().parent().unwrap().to_owned();
         let path = format!("{}:{}", tools.display(), std::env::var("PATH").unwrap());
 
-        for name in [
-            "json-gateway.sh",
-            "http-api.sh",
-            "first-steps.sh",
-            "lock.sh",
-            "watch-after-compaction.sh",
-            "election.sh",
-            "service-discovery.sh",
+        // The examples that watch past revisions come after one that compacts the history. They
+        // exit with 0 even if their watch fails, so their output must show an event.
+        for (name, expected_output) in [
+            ("first-steps.sh", ""),
+            ("lock.sh", ""),
+            ("watch-after-compaction.sh", ""),
+            ("json-gateway.sh", r#""events":["#),
+            ("http-api.sh", "event: put"),
+            ("election.sh", ""),
+            ("service-discovery.sh", ""),
         ] {
             let script = format!("{}/../examples/{name}", env!("CARGO_MANIFEST_DIR"));
             let mut example = Command::new("bash");
@@ -489,10 +491,10 @@ async fn the_examples_run_as_written() {
                 .await
                 .unwrap()
                 .unwrap();
+            let stdout = String::from_utf8_lossy(&output.stdout);
             assert!(
-                output.status.success(),
-                "{name}: {}\n{}",
-                String::from_utf8_lossy(&output.stdout),
+                output.status.success() && stdout.contains(expected_output),
+                "{name}: {stdout}\n{}",
                 String::from_utf8_lossy(&output.stderr)
             );
         }
