@@ -147,10 +147,12 @@ pub async fn run(
         lines.is_empty().then(|| "no incidents found".to_owned()),
         has_estimates.then(|| "~: estimated from timestamps in the store".to_owned()),
         is_truncated.then(|| {
+            // This is not the time of `coverage.oldest`, which is often unknown, and can be much
+            // earlier.
             let time = coverage
                 .first
                 .time()
-                .map(|time| format!(" ({time})"))
+                .map(|time| format!(" (the oldest change with a known time is from {time})"))
                 .unwrap_or_default();
             let advice = match reader.source {
                 Source::Archive(timelines) if timelines.len() > 1 => {
@@ -160,7 +162,7 @@ pub async fn run(
                 _ => "; use --from with an archive",
             };
             format!(
-                "the changes before revision {}{time} are not available{advice}",
+                "the changes before revision {} are not available{time}{advice}",
                 coverage.oldest
             )
         }),

@@ -294,6 +294,23 @@ async fn a_claim_that_a_scale_down_deletes_is_an_incident_but_an_ephemeral_one_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_time_of_a_later_change_is_not_shown_as_the_start_of_the_history() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        setup.put("key", "compacted").await;
+        let oldest = setup.put("key", "has no timestamp").await;
+        setup.compact(oldest).await;
+        setup.store("clusterroles/admin", json!({})).await;
+        setup.remove_at(30, "clusterroles").await;
+
+        let [_, notes] = setup.run_with_status("incidents", 0);
+        assert_contains(&notes, &format!("revision {oldest} are not available"));
+        assert_contains(&notes, "known time is from ~2026-12-20T12:00:30");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slow_command_shows_progress() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
