@@ -91,6 +91,8 @@ const REGRESSION_SEEDS: &[u64] = &[
     953_000_742,
     // False positive: the linearizability search timed out.
     959_000_307,
+    // A scrub passed between a fatal read error and the exit, so the member did not restart itself.
+    71_601_157_344_949,
 ];
 /// How long `make simulate` runs by default.
 const DEFAULT_DURATION: Duration = Duration::from_secs(10 * 60);
@@ -433,7 +435,7 @@ impl Simulation {
             if member.health.kind_under_repair().is_some() {
                 self.invariants.vote_may_be_lost(id);
             }
-            if member.shut_down(restart) {
+            if member.shut_down(restart, &error) {
                 self.log_event(format!("{id} restarts to verify or repair its storage"));
                 self.handle_event(Event::Start { member: id });
                 self.disturb_repair(id);

@@ -281,13 +281,13 @@ impl Member {
     }
 
     /// Ends the process as `start::run` does. Returns whether it re-executes itself.
-    pub(crate) fn shut_down(&mut self, restart: Restart) -> bool {
+    pub(crate) fn shut_down(&mut self, restart: Restart, error: &str) -> bool {
         self.environment.network.stop_listening(self.id);
         self.executor = None;
 
         let opened = self.opened.lock().take();
         let storage = self.storage.as_ref().expect("the member has started");
-        let restarts = repair::prepare_restart(storage, opened.as_deref(), restart);
+        let restarts = repair::prepare_restart(storage, opened.as_deref(), restart, error);
         drop(opened);
         self.crash(Crash::Killed);
         restarts

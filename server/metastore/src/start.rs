@@ -243,7 +243,7 @@ fn restart_for_storage(
     restart: Restart,
     error: RunError,
 ) -> RunError {
-    if !repair::prepare_restart(storage, state_machine, restart) {
+    if !repair::prepare_restart(storage, state_machine, restart, &error.to_string()) {
         return error;
     }
     tracing::error!(%error, "the storage is unusable");

@@ -1,5 +1,6 @@
 //! The storage health record: a member's corruption and repair state, persisted across restarts.
 
+use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +27,10 @@ const FILE_NAME: &str = "health.json";
 /// The maximum number of repairs that a member starts within [`REPAIR_WINDOW_SECONDS`].
 const REPAIRS_MAX: usize = 3;
 const REPAIR_WINDOW_SECONDS: u64 = 60 * 60;
+
+/// How many different failed reads a process remembers. If more fail between a fatal read and the
+/// exit, and a scrub then passes, the process exits instead of restarting itself.
+const RECENT_FAILURES_MAX: usize = 1000;
 
 /// Suspected or confirmed damage that is not being repaired yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +139,8 @@ pub struct Health {
     inherited: Option<Corruption>,
     /// The latest failed read of this process, unless a verification has passed since.
     last_failure: Mutex<Option<(CorruptionKind, String)>>,
+    /// The latest failed reads of this process, oldest first. A verification does not clear them.
+    recent_failures: Mutex<VecDeque<(CorruptionKind, String)>>,
 }
 
 /// The current Unix time, in seconds.
@@ -183,6 +190,7 @@ impl Health {
             path: Some(path),
             inherited: record.corruption.clone(),
             last_failure: Mutex::default(),
+            recent_failures: Mutex::default(),
             record: Mutex::new(record),
             stored: Mutex::new(stored.unwrap_or_default()),
             is_scrub_requested: AtomicBool::new(false),
@@ -240,7 +248,7 @@ impl Health {
             CorruptionKind::Hash => Observation::HashDiffers,
             _ => Observation::ReadFailed,
         };
-        *self.last_failure.lock() = Some((kind, reason.to_owned()));
+        self.remember_failure((kind, reason.to_owned()));
 
         let mut is_new = false;
         self.update_best_effort(|record| {
@@ -270,6 +278,27 @@ impl Health {
                 format!("Storage corruption detected: {reason}"),
             );
         }
+    }
+
+    fn remember_failure(&self, failure: (CorruptionKind, String)) {
+        *self.last_failure.lock() = Some(failure.clone());
+
+        let mut recent = self.recent_failures.lock();
+        recent.retain(|known| *known != failure);
+        recent.push_back(failure);
+        if recent.len() > RECENT_FAILURES_MAX {
+            recent.pop_front();
+        }
+    }
+
+    /// The failed read that has caused `fatal_error`, if any. The texts are compared because a
+    /// fatal error passes through Raft as text.
+    fn find_cause(&self, fatal_error: &str) -> Option<(CorruptionKind, String)> {
+        let recent = self.recent_failures.lock();
+        recent
+            .iter()
+            .rfind(|(_, reason)| fatal_error.contains(reason))
+            .cloned()
     }
 
     /// Records an engine error if it indicates corruption.
@@ -438,14 +467,20 @@ impl Health {
         });
     }
 
-    /// Records that this process is about to exit, and returns whether it must restart itself.
-    /// Returns false if the process failed for a reason other than a failed read, or if the record
-    /// cannot be written.
-    pub fn record_restart(&self, restart: Restart) -> bool {
+    /// Records that this process is about to exit with `error`, and returns whether it must restart
+    /// itself. Returns false if the process failed for a reason other than a failed read, or if the
+    /// record cannot be written.
+    pub fn record_restart(&self, restart: Restart, error: &str) -> bool {
         if restart == Restart::Failed {
+            // Some failed reads are fatal, such as one while an entry is applied. A scrub can pass
+            // between that read and the exit, and so clear the failure.
             if self.last_failure.lock().is_none() {
-                return false;
+                let Some((kind, reason)) = self.find_cause(error) else {
+                    return false;
+                };
+                self.report(kind, &reason);
             }
+
             // This process has failed on a read too, which counts as a failed verification of the
             // corruption that the previous process suspected.
             self.record_failed_verification(self.inherited.as_ref());
@@ -671,6 +706,41 @@ mod tests {
         let written = serde_json::to_value(record).expect("a record can be written");
         let expected: serde_json::Value = serde_json::from_str(text).expect("valid JSON");
         assert_eq!(written, expected);
+    }
+
+    /// The health of a process in which these reads have failed, and a scrub has then passed.
+    fn after_a_passed_scrub(failed_reads: &[EngineError]) -> Health {
+        let health = Health::default();
+        for error in failed_reads {
+            health.report_if_corruption(error);
+        }
+
+        health.record_passed_verification(health.corruption().as_ref());
+        assert_eq!(health.state(), State::Intact);
+        health
+    }
+
+    fn failed_read(offset: usize) -> EngineError {
+        EngineError::Corrupt(format!("offset {offset}: Input/output error"))
+    }
+
+    #[test]
+    fn a_fatal_read_restarts_the_process_even_if_a_scrub_has_passed_since() {
+        // During a short outage of the volume, a client's read fails after the fatal one.
+        let health = after_a_passed_scrub(&[failed_read(1), failed_read(2)]);
+        let fatal_error = format!("the state machine failed: {}", failed_read(1));
+
+        assert!(health.record_restart(Restart::Failed, &fatal_error));
+        assert_eq!(health.state(), State::Suspect(0));
+        assert_eq!(health.take_restart(), Some(Restart::Failed));
+    }
+
+    #[test]
+    fn a_transient_read_error_is_not_blamed_for_another_failure() {
+        let health = after_a_passed_scrub(&[failed_read(1)]);
+
+        assert!(!health.record_restart(Restart::Failed, "No space left on device"));
+        assert_eq!(health.state(), State::Intact);
     }
 
     /// The operator depends on these codes, and on nothing else in the message.

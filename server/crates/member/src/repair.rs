@@ -79,9 +79,8 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
                 Ok(()) = status.changed() => {}
             }
         }
-        // Wait before scrubbing, because a failed read may be about to stop this member. A clean
-        // scrub would clear the recorded failure, and the member would then exit instead of
-        // restarting.
+        // Wait before scrubbing, because a failed read may be about to stop this member. The next
+        // process then verifies the storage anyway.
         if !replication.sleep(POLL_INTERVAL).await {
             break;
         }
@@ -134,12 +133,13 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
     std::future::pending().await
 }
 
-/// Returns whether a process that has stopped must restart. `state_machine` is given if consensus
-/// has run.
+/// Returns whether a process that has stopped with `error` must restart. `state_machine` is given
+/// if consensus has run.
 pub fn prepare_restart(
     storage: &Storage,
     state_machine: Option<&StateMachine>,
     restart: Restart,
+    error: &str,
 ) -> bool {
     // The next process can purge damaged log entries only if the store on disk has applied them, so
     // persist the store first.
@@ -155,7 +155,7 @@ pub fn prepare_restart(
 
     // Never restart with --force-new-cluster: the new process would get the same flag, and would
     // remove the other members again.
-    storage.health.record_restart(restart) && !storage.force_new_cluster
+    storage.health.record_restart(restart, error) && !storage.force_new_cluster
 }
 
 /// Repairs what made the previous process restart, or waits for a while if that is not possible.

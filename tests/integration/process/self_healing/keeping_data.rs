@@ -437,7 +437,7 @@ fn record_damaged_store(member: &Member) {
     let health = Health::open(&member.data_dir().join("member"), Vec::new()).unwrap();
     health.report(CorruptionKind::Store, "a background error");
     health.record_failed_verification(health.corruption().as_ref());
-    assert!(health.record_restart(Restart::Failed));
+    assert!(health.record_restart(Restart::Failed, "a background error"));
 }
 
 /// RocksDB repeats one failed read of a compaction until it is reopened.
