@@ -42,6 +42,8 @@ make --no-print-directory clean-kubernetes
 awk '/^```/ { inside = $0 == "```sh"; next } inside' docs/tutorials/kubernetes.md >"$work/tutorial"
 KUBECACHEDIR=$work timeout 40m bash -euxo pipefail "$work/tutorial" </dev/null | tee "$work/results"
 grep -qx green "$work/results" || die "the tutorial did not read its key after the leader's Pod was deleted"
+[[ $(grep '^first: ' "$work/results" | tail -n 1) == 'first: Running, 3/3 ready'* ]] ||
+    die "the tutorial's status did not show that the deleted Pod's member has recovered"
 
 leftovers >"$work/leftovers" || true
 [ ! -s "$work/leftovers" ] || die "clean-kubernetes left this behind: $(cat "$work/leftovers")"
