@@ -7,7 +7,7 @@ die() { say "$*" && exit 1; }
 
 # Prints the last release, or before the first one, the oldest commit that has its formats.
 previous_release() {
-  git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || echo bf8e9d727e59
+  git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || echo 50ae65e183ee
 }
 
 # eventually WHAT COMMAND…: repeats COMMAND, in this shell, until it succeeds. Otherwise, prints its
