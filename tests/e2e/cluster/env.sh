@@ -132,6 +132,12 @@ STORE_TLS_FLAGS=(--client-cert-auth --peer-client-cert-auth
 # The other flags that kubeadm gives etcd.
 STORE_KUBEADM_FLAGS=(--snapshot-count=10000 --feature-gates=InitialCorruptCheck=true
   --watch-progress-notify-interval=5s)
+# etcd 3.5 has other names for two of them. In a live migration from that version, MetaStore gets
+# those names too, as it would from an administrator who copies the flags of the old cluster.
+if [[ -n ${SOURCE_ETCD:-} && $("$SOURCE_ETCD" --version) == "etcd Version: 3.5."* ]]; then
+  STORE_KUBEADM_FLAGS=(--snapshot-count=10000 --experimental-initial-corrupt-check=true
+    --experimental-watch-progress-notify-interval=5s)
+fi
 
 # write_kubeconfig NAME SUBJECT [SAN]: writes $CLUSTER_DIR/NAME.kubeconfig, with a new certificate.
 write_kubeconfig() {

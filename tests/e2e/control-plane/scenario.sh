@@ -12,6 +12,7 @@
 #   scenario.sh undo             restores objects after accidents: see ../undo/undo.sh
 #
 #   METASTORE_BIN   the server binary, which may be etcd
+#   SOURCE_ETCD     the etcd binary that live-migration starts from [default: the tests' own etcd]
 #   SECONDS_MIN     minimum duration of the workload [default: 150 when killing members, otherwise 0]
 #   KILL_INTERVAL   seconds between kills [default: 30]
 #   WITHOUT_TLS     1: run the members without TLS, for screenshots of the web UI
@@ -34,6 +35,7 @@ bin=$("$here/../../tools/install-kubernetes.sh" control-plane)
 etcd_bin=$("$here/../../tools/install.sh" | tail -n 1)
 binaries=${BIN_DIR:-${CARGO_TARGET_DIR:-$here/../../../target}/debug}
 server=${METASTORE_BIN:-$binaries/metastore}
+source_etcd=${SOURCE_ETCD:-$etcd_bin/etcd}
 processes=()
 
 finish() {
@@ -108,7 +110,7 @@ etcd_peer_url() { echo "$scheme://127.0.0.1:$((23840 + $1))"; }
 etcd_initial_cluster_entry() { echo "etcd-$1=$(etcd_peer_url "$1")"; }
 start_etcd() {
     local member=$1 extra_urls=${2:-}
-    "$etcd_bin/etcd" --name "etcd-$member" --data-dir "$work/etcd-$member" --listen-peer-urls "$(etcd_peer_url "$member")" \
+    "$source_etcd" --name "etcd-$member" --data-dir "$work/etcd-$member" --listen-peer-urls "$(etcd_peer_url "$member")" \
         --initial-advertise-peer-urls "$(etcd_peer_url "$member")" --listen-client-urls "$extra_urls$(etcd_mirror_url "$member")" \
         --advertise-client-urls "$(etcd_mirror_url "$member")" --log-level warn --initial-cluster "$(comma_separated etcd_initial_cluster_entry)" \
         "${member_tls[@]}" "${STORE_KUBEADM_FLAGS[@]}" >>"$work/etcd-$member.log" 2>&1 &

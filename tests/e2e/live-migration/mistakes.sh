@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
 # An administrator's mistakes during a migration and a rollback. All clusters have kubeadm's flags
 # and share one CA, so TLS does not tell them apart.
+#
+#   SOURCE_ETCD   the etcd binary to migrate from and roll back to [default: the tests' own etcd]
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 work=$(mktemp -d)
 CLUSTER_DIR=$work SAY_AS=live-migration
 source "$here/../cluster/env.sh"
-etcd_bin=$("$here/../../tools/install.sh" | tail -n 1)
+etcd=${SOURCE_ETCD:-$("$here/../../tools/install.sh" | tail -n 1)/etcd}
 : "${BIN_DIR:?set BIN_DIR to the directory with the MetaStore binaries}"
 
 finish() {
@@ -58,7 +60,7 @@ start_server() {
         "${STORE_TLS_FLAGS[@]}" "${STORE_KUBEADM_FLAGS[@]}" "${@:3}"
     wait_for "$name" "$name serves" ctl "$name" get key --consistency=s
 }
-start_etcd() { start_server "$etcd_bin/etcd" "$@"; }
+start_etcd() { start_server "$etcd" "$@"; }
 
 # start_mirror NAME SOURCE FLAG…
 start_mirror() {

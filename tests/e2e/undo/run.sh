@@ -7,18 +7,6 @@ source "$(dirname "${BASH_SOURCE[0]}")/../suite.sh"
 source .ci/scripts/environment.sh
 build_binaries
 
-# older_etcd VERSION: builds that etcd version unless it is cached, and prints the binary's path.
-older_etcd() {
-    local directory=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/etcd-$1 go
-    if [ ! -x "$directory/etcd" ]; then
-        go=$(tests/tools/go.sh etcd)
-        mkdir -p "$directory"
-        printf 'module older-etcd\n\ngo 1.26.0\n\nrequire go.etcd.io/etcd/server/v3 v%s\n' "$1" >"$directory/go.mod"
-        (cd "$directory" && GOTOOLCHAIN=local CGO_ENABLED=0 GOWORK=off "$go" build -mod=mod -buildvcs=false -trimpath -o etcd go.etcd.io/etcd/server/v3)
-    fi
-    echo "$directory/etcd"
-}
-
 # Of the ignored tests, only the slow one of prev_kv depends on the bucket and the server.
 tests=(history:: --include-ignored --skip differential --skip a_large_deletion_takes --skip etcdutl_restores)
 # Without METASTORE_BIN, the tests would ignore BIN_DIR and run the debug binaries.
