@@ -143,6 +143,7 @@ say "an archiver on the fenced etcd fails, and its archive ends at the cutover"
 
 ctl source alarm disarm >/dev/null
 ctl a snapshot save "$work/snapshot.db" >/dev/null 2>&1
+ctl a put replayed value >/dev/null
 "$BIN_DIR/metastoreutl" migrate --from-snapshot "$work/snapshot.db" --data-dir "$work/target" \
     --name target --initial-cluster "target=$(peer_url target)" \
     --initial-advertise-peer-urls "$(peer_url target)" --initial-cluster-token rollback >/dev/null 2>&1
@@ -154,6 +155,10 @@ repoint c target
 wait_for a "the rollback succeeds" ctl a rollback
 prints "the source is cluster $(printf %x "$(field target cluster_id)") at $(url target)" ctl a mirror status
 prints "has rolled back" ctl a mirror status
+# These keys were written before the migration, after the cutover, and after the snapshot.
+for key in key after replayed; do
+    [ "$(ctl target get "$key" --print-value-only)" = value ] || die "the new etcd lacks $key"
+done
 
 repoint c source
 is_rejected_by_c source
