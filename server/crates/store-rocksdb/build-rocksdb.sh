@@ -5,7 +5,7 @@
 #   build-rocksdb.sh debug|release ARCHITECTURE LIBROCKSDB_SYS_SOURCES LZ4_HEADERS
 #
 # `debug` is not optimised, and builds four times as fast. A foreign architecture needs Debian's
-# cross toolchain.
+# cross toolchain. CXX selects the compiler, and may include a wrapper or flags.
 #
 # Why: librocksdb-sys compiles 343 C++ files one by one, 37 CPU-minutes for each cargo profile. A
 # library outside target/ serves every checkout and survives `cargo clean`.
@@ -38,9 +38,13 @@ cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore
 
 source "$(dirname "${BASH_SOURCE[0]}")/../../../tests/tools/common.sh"
 
-# The newest installed clang++. Debian appends the version to its name.
-compiler=$(compgen -c clang++ | grep -xE 'clang\+\+(-[0-9]+)?' | sort -Vu | tail -1) ||
-    die "clang++ is missing: install clang, or let 'make run' install it"
+# The default is the newest installed clang++. Debian appends the version to its name.
+if [ -z "${CXX:-}" ]; then
+    CXX=$(compgen -c clang++ | grep -xE 'clang\+\+(-[0-9]+)?' | sort -Vu | tail -1) ||
+        die "clang++ is missing: install clang, set CXX, or let 'make run' install it"
+fi
+read -ra compiler <<<"$CXX"
+compiler_version=$("${compiler[@]}" --version) || die "cannot run the C++ compiler '$CXX'"
 
 parallel_units() {
     local free_kib jobs_max
@@ -56,13 +60,14 @@ flags=(-std=c++20 -fPIC -ffunction-sections -fdata-sections -w -include cstdint 
     -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT)
 binutils_prefix=""
 if [ "$architecture" != "$(uname -m)" ]; then
-    flags+=("--target=$architecture-linux-gnu")
+    # A cross g++ has only one target, and no flag to select it.
+    [[ $compiler_version != *clang* ]] || flags+=("--target=$architecture-linux-gnu")
     binutils_prefix=$architecture-linux-gnu-
 fi
 
 # The cache key covers the versions of the sources, the compiler, and this script with its flags.
 key=$({
-    echo "${rocksdb##*/} $architecture $compiler"
+    echo "${rocksdb##*/} $architecture $CXX $compiler_version"
     cat "$rocksdb/build_version.cc" "$lz4/lz4.h" "${BASH_SOURCE[0]}"
 } | sha256sum | cut -c1-12)
 target=$cache/rocksdb$opt_level-$key
@@ -97,7 +102,7 @@ build() {
     # Objects are renamed into place when complete, so an interrupted build can resume.
     export CXX_COMMAND
     # Strip this machine's path from the source file names in log lines.
-    CXX_COMMAND=$(printf '%q ' "$compiler" "${flags[@]}" "-ffile-prefix-map=$rocksdb=" "-I$rocksdb/rocksdb/include" \
+    CXX_COMMAND=$(printf '%q ' "${compiler[@]}" "${flags[@]}" "-ffile-prefix-map=$rocksdb=" "-I$rocksdb/rocksdb/include" \
         "-I$rocksdb/rocksdb" "-I$rocksdb/rocksdb/third-party/gtest-1.8.1/fused-src" "-I$rocksdb" "-I$lz4")
     printf '%s\n' "$work"/*.cc | xargs -P "$(parallel_units)" -I{} bash -c '
         set -e

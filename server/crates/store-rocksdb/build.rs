@@ -1,8 +1,8 @@
 //! Links the RocksDB that `build-rocksdb.sh` keeps in the user's cache.
 //!
 //! `.cargo/config.toml` prevents `librocksdb-sys` from compiling its own copy of RocksDB. This
-//! script chooses the library by Cargo's profile, so that no environment variable or configuration
-//! file can put the unoptimised library into a release build.
+//! script chooses the library by Cargo's profile, so that a release build never gets the
+//! unoptimised one.
 
 use std::env;
 use std::error::Error;
@@ -11,7 +11,9 @@ use std::process::{Command, Stdio};
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build-rocksdb.sh");
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
-    // Cargo was started outside the repository, and has not read its configuration.
+    println!("cargo::rerun-if-env-changed=CXX");
+    // A packager has named their own library, or cargo was started outside the repository and has
+    // not read its configuration. Either way, `librocksdb-sys` provides RocksDB.
     if env::var("ROCKSDB_LIB_DIR").as_deref() != Ok("/nonexistent") {
         return Ok(());
     }
