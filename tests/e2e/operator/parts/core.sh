@@ -2,6 +2,14 @@
 # under client load.
 # shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
+# `ip route get` sends nothing.
+has_no_route_to_services() {
+    local address
+    address=$(kubectl get service kubernetes --namespace default -o jsonpath='{.spec.clusterIP}')
+    { ip route get "$address" 2>&1 || true; } | grep "No route to host"
+}
+step "requests to Services cannot leave the machine" has_no_route_to_services
+
 step "three members serve" create_example
 step "helm test" helm test metastore-operator --namespace metastore-system
 
