@@ -16,6 +16,7 @@
 #   METASTORE_BENCH_SERVER  the server that clientv3 and cacher measure (default: built from this
 #                           tree). Pass etcd to see the noise between identical servers.
 set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/../tools/no-metadata.sh"
 
 case ${1:-} in
     clientv3 | cacher | overload | capacity | degraded | degraded-control-plane | archiver | fleet | large-store) exec "$(dirname "${BASH_SOURCE[0]}")/$1.sh" "${@:2}" ;;

@@ -9,6 +9,7 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 [ -z "${BIN_DIR:-}" ] || BIN_DIR=$(realpath --canonicalize-existing "$BIN_DIR")
 cd "$root" || exit
 source tests/tools/common.sh
+source tests/tools/no-metadata.sh
 
 # build_binaries: builds all programs, and exports their directory as BIN_DIR.
 build_binaries() {

@@ -159,3 +159,19 @@ fn the_readme_lists_every_directory_and_suite() {
     missing.dedup();
     assert_no_violations(&missing, "tests/README.md does not list:");
 }
+
+#[test]
+fn no_test_can_reach_the_metadata_service_of_a_cloud() {
+    let script = read(Path::new("tests/tools/no-metadata.sh"));
+
+    for name in [
+        "AWS_METADATA_ENDPOINT",
+        "AZURE_MSI_ENDPOINT",
+        "GCE_METADATA_HOST",
+        "GCE_METADATA_IP",
+    ] {
+        let value = std::env::var(name).unwrap_or_default();
+        assert!(value.ends_with("127.0.0.1:1"), "{name} is '{value}'");
+        assert!(script.contains(&format!("export {name}={value}\n")));
+    }
+}
