@@ -58,8 +58,12 @@ docs: ## build the documentation as a site with search, into target/book
 ##@ Develop
 
 .PHONY: check
-check: ## check formatting, Rust and shell lints, licences and dependencies; changes nothing
+check: ## check formatting, lints, types, licences and dependencies; changes nothing
 	@export PINNED_RUST=1; $(ENVIRONMENT); .ci/scripts/check.sh
+
+.PHONY: audit
+audit: ## look the dependencies up in the database of security advisories; needs the internet
+	@export PINNED_RUST=1; $(ENVIRONMENT); "$$(.ci/scripts/tool.sh cargo-deny)" --log-level error check advisories
 
 .PHONY: fix
 fix: ## format, apply clippy's suggestions, and regenerate the generated files

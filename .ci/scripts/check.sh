@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# `make check`: formatting, lints and dependency audits. Never modifies the repository.
+# `make check`: formatting, lints, types, and the licences of dependencies.
+# Never modifies the repository.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -15,6 +16,7 @@ if LC_ALL=C.UTF-8 git grep -nP '^(?=.{101})\s*(#|//) \S' -- '*.sh' '*.go' '*.js'
     echo "check: wrap these comments at 100 columns" >&2
     exit 1
 fi
+.ci/scripts/lint-languages.sh
 # These patches insert deliberate bugs that the tests must catch. Check that they still apply.
 git apply --check tests/simulation/planted-bugs/*.patch
 cargo clippy --workspace --all-targets -- -D warnings
@@ -29,11 +31,4 @@ git grep --untracked -lzE '^(#!.*[/ ](ba)?sh$|# shellcheck shell=)' -- ':!*.md' 
 
 "$(.ci/scripts/tool.sh actionlint)" -shellcheck "$shellcheck"
 
-deny=$(.ci/scripts/tool.sh cargo-deny)
-"$deny" --log-level error check bans licenses sources
-# Advisories need the network. They may be skipped locally, but not in CI.
-if [ -n "${CI:-}" ] || "$deny" fetch db 2>/dev/null; then
-    "$deny" --log-level error check advisories
-else
-    echo "check: cannot reach the advisory database; skipping the vulnerability check" >&2
-fi
+"$(.ci/scripts/tool.sh cargo-deny)" --log-level error check bans licenses sources

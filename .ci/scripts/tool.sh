@@ -2,7 +2,7 @@
 # Prints the path of a tool, building it once into the user's cache. Versions are pinned, except for
 # ShellCheck, which comes from the distribution. The workflows name theirs, and so get version 0.9.
 #
-#   .ci/scripts/tool.sh cargo-deny|mdbook|actionlint|kind|prettier|rumdl|shellcheck
+#   .ci/scripts/tool.sh NAME
 set -euo pipefail
 
 source "$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/common.sh"
@@ -14,12 +14,16 @@ actionlint) version=1.7.12 go_package=github.com/rhysd/actionlint/cmd/actionlint
 kind) version=0.33.0 go_package=sigs.k8s.io/kind ;;
 prettier) version=3.10.3 npm_package=prettier ;;
 rumdl) version=0.2.75 npm_package=rumdl ;;
+oxlint) version=1.101.0 npm_package=oxlint ;;
+tsc) version=7.1.2 npm_package=typescript ;;
+ruff) version=0.17.9 python_package=ruff ;;
+mypy) version=2.5.0 python_package=mypy ;;
 shellcheck)
     command -v shellcheck >/dev/null || apt_install shellcheck
     command -v shellcheck
     exit
     ;;
-*) echo "usage: tool.sh cargo-deny|mdbook|actionlint|kind|prettier|rumdl|shellcheck" >&2; exit 1 ;;
+*) die "there is no tool '${1:-}'" ;;
 esac
 
 directory=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/$1-$version
@@ -28,6 +32,8 @@ if [ ! -x "$directory/bin/$1" ]; then
     if [ -n "${npm_package:-}" ]; then
         command -v npm >/dev/null || apt_install npm
         npm install --silent --global --prefix "$directory" "$npm_package@$version" >&2
+    elif [ -n "${python_package:-}" ]; then
+        pip_install "$directory" "$python_package==$version"
     elif [ -n "${go_package:-}" ]; then
         go=$("$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/go.sh")
         GOBIN=$directory/bin "$go" install "$go_package@v$version" >&2

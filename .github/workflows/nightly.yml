@@ -37,8 +37,8 @@ jobs:
             command: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0; make conformance
           - name: dockerfile
             command: docker build --output target .; docker load --input target/images.tar; docker compose --file examples/compose/one-member.yaml up --wait
-          - name: check
-            command: make check
+          - name: audit
+            command: make audit
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:

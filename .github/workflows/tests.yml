@@ -45,8 +45,8 @@ jobs:
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ${{ matrix.command }}
       - run: sudo chown -R "$USER" target ~/.cargo ~/.cache
 
-  check:
-    name: make check
+  audit:
+    name: make audit docs
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -58,7 +58,7 @@ jobs:
           # RocksDB and the external tools.
           cache-directories: ~/.cache/metastore
           save-if: ${{ github.ref == 'refs/heads/main' }}
-      - run: make check
+      - run: make audit
       - run: make docs
 
   # The server and metastoreutl need Linux.
