@@ -70,8 +70,8 @@ fix: ## format, apply clippy's suggestions, and regenerate the generated files
 	@export PINNED_RUST=1; $(ENVIRONMENT); .ci/scripts/fix.sh
 
 .PHONY: format-fixtures
-format-fixtures: ## regenerate the on-disk compatibility fixtures; only after a deliberate format change
-	@$(ENVIRONMENT); METASTORE_UPDATE_FIXTURES=1 cargo test --workspace --test integration -- --ignored formats::write
+format-fixtures: ## add a set of on-disk compatibility fixtures, after a deliberate format change
+	@$(ENVIRONMENT); METASTORE_ADD_FIXTURES=1 cargo test --workspace --test integration -- --ignored formats::write
 
 ##@ Test (see tests/README.md)
 

@@ -1,15 +1,15 @@
 //! On-disk compatibility: files written by an earlier build must be read back exactly by every
 //! later build.
 //!
-//! `formats/fixtures.tar.gz` contains the files, and under `expected/` the responses of the build
-//! that wrote them. `make format-fixtures` regenerates it. Do that only for a deliberate format
-//! change before the first release.
+//! Each tarball in `formats/` is one set of fixtures. It contains the files, and under `expected/`
+//! the responses of the build that wrote them. A set stands for what users have stored, so it never
+//! changes. `make format-fixtures` adds a set.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod write;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -18,10 +18,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(180);
-const FIXTURES: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/integration/formats/fixtures.tar.gz"
-);
+const SETS_DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/integration/formats");
+/// The file in [`SETS_DIRECTORY`] that lists the sets with their checksums, oldest first.
+const SETS_LIST: &str = "fixtures.sha256";
 const ROOT_USER_FLAG: &str = "--user=root:secret";
 const ARCHIVE_FLAGS: &str = "--from=history --age-key-file=age.key";
 /// The data directories of a cluster after a live migration. The member `migrated` has the
@@ -32,11 +31,11 @@ const MIGRATED_MEMBERS: [&str; 2] = ["migrated", "joined"];
 struct Fixtures(TempDir);
 
 impl Fixtures {
-    fn unpack() -> Self {
+    fn unpack(set: &str) -> Self {
         let fixtures = Self(tempfile::tempdir().unwrap());
         run_command(
             Command::new("tar")
-                .args(["-xzf", FIXTURES])
+                .args(["-xzf", &format!("{SETS_DIRECTORY}/{set}")])
                 .current_dir(&fixtures.0),
         )
         .unwrap();
@@ -233,45 +232,57 @@ async fn assert_archive_restores(fixtures: &Fixtures) {
     }
 }
 
+/// Returns the file names of all sets.
+fn sets() -> Vec<String> {
+    let list = std::fs::read_to_string(Path::new(SETS_DIRECTORY).join(SETS_LIST)).unwrap();
+    list.lines()
+        .map(|line| line.split_once("  ").unwrap().1.to_owned())
+        .collect()
+}
+
+async fn for_each_set(check: impl AsyncFn(&Fixtures)) {
+    for set in sets() {
+        println!("opening {set}");
+        with_test_timeout(TEST_TIMEOUT, check(&Fixtures::unpack(&set))).await;
+    }
+}
+
+#[test]
+fn every_set_of_fixtures_is_listed_and_unchanged() {
+    let mut checksums = Command::new("sh");
+    checksums.args([
+        "-c",
+        &format!("sha256sum *.tar.gz | sort - {SETS_LIST} | uniq -u"),
+    ]);
+    let differences = run_command(checksums.current_dir(SETS_DIRECTORY)).unwrap();
+
+    assert_eq!(differences, "");
+    assert_eq!(sets()[0], "fixtures.tar.gz");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_rocksdb_data_directory_opens() {
-    with_test_timeout(
-        TEST_TIMEOUT,
-        assert_data_dir_opens(&Fixtures::unpack(), "rocksdb"),
-    )
-    .await;
+    for_each_set(async |fixtures| assert_data_dir_opens(fixtures, "rocksdb").await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_memory_data_directory_opens() {
-    with_test_timeout(
-        TEST_TIMEOUT,
-        assert_data_dir_opens(&Fixtures::unpack(), "memory"),
-    )
-    .await;
+    for_each_set(async |fixtures| assert_data_dir_opens(fixtures, "memory").await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_data_directories_of_a_live_migration_open() {
-    with_test_timeout(
-        TEST_TIMEOUT,
-        assert_migrated_data_dirs_open(&Fixtures::unpack()),
-    )
-    .await;
+    for_each_set(assert_migrated_data_dirs_open).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_snapshot_file_restores() {
-    with_test_timeout(
-        TEST_TIMEOUT,
-        assert_snapshot_file_restores(&Fixtures::unpack()),
-    )
-    .await;
+    for_each_set(assert_snapshot_file_restores).await;
 }
 
 /// This also covers the operator's backups, which share their format and reader with archived
 /// snapshots.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_encrypted_archive_restores() {
-    with_test_timeout(TEST_TIMEOUT, assert_archive_restores(&Fixtures::unpack())).await;
+    for_each_set(assert_archive_restores).await;
 }

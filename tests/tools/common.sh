@@ -5,9 +5,9 @@
 say() { echo "${SAY_AS:-${0##*/}}: $*" >&2; }
 die() { say "$*" && exit 1; }
 
-# Prints the last release, or before the first one, the oldest commit that has its formats.
+# Prints the last release, or before the first tag, the oldest commit that can be upgraded.
 previous_release() {
-  git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || echo 50ae65e183ee
+  git describe --tags --match 'v*' --abbrev=0 HEAD~ 2>/dev/null || echo 08b0801f
 }
 
 # eventually WHAT COMMAND…: repeats COMMAND, in this shell, until it succeeds. Otherwise, prints its

@@ -12,7 +12,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A test key in age-keygen's format.
 const AGE_KEY: &str = "AGE-SECRET-KEY-1ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYGSUZRZYL";
 
-/// With `METASTORE_UPDATE_FIXTURES=1`, the new fixtures replace the checked-in ones.
+/// With `METASTORE_ADD_FIXTURES=1`, the new fixtures are added to the checked-in sets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn new_fixtures_can_be_written() {
@@ -47,11 +47,21 @@ async fn new_fixtures_can_be_written() {
         assert_snapshot_file_restores(&fixtures).await;
         assert_archive_restores(&fixtures).await;
 
-        if std::env::var_os("METASTORE_UPDATE_FIXTURES").is_some() {
-            fs::copy(fixtures.path("fixtures.tar.gz"), FIXTURES).unwrap();
+        if std::env::var_os("METASTORE_ADD_FIXTURES").is_some() {
+            add_set(&fixtures.path("fixtures.tar.gz"));
         }
     })
     .await;
+}
+
+fn add_set(tarball: &Path) {
+    let name = format!("fixtures-{}.tar.gz", sets().len() + 1);
+    let mut set = fs::File::create_new(Path::new(SETS_DIRECTORY).join(&name)).unwrap();
+    std::io::copy(&mut fs::File::open(tarball).unwrap(), &mut set).unwrap();
+
+    let mut list = Command::new("sh");
+    list.args(["-c", &format!("sha256sum {name} >>{SETS_LIST}")]);
+    run_command(list.current_dir(SETS_DIRECTORY)).unwrap();
 }
 
 impl Fixtures {
