@@ -37,7 +37,7 @@ parts=(
     'released-chart: make e2e SUITE=kind PROVIDER=nodes ARGUMENTS=charts'
     'released-manifest: make e2e SUITE=kind PROVIDER=nodes ARGUMENTS=manifest'
 )
-for suite in arm64 control-plane dial-graphs kind kubeadm live-migration object-stores packages quick-start undo; do
+for suite in arm64 cargo-install control-plane dial-graphs kind kubeadm live-migration object-stores packages quick-start undo; do
     parts+=("$suite: make e2e SUITE=$suite")
 done
 parts+=(

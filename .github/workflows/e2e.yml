@@ -40,6 +40,8 @@ jobs:
         include:
           - name: arm64
             command: make e2e SUITE=arm64
+          - name: cargo-install
+            command: make e2e SUITE=cargo-install
           - name: control-plane
             command: make e2e SUITE=control-plane
           - name: endurance
