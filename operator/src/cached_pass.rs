@@ -11,7 +11,9 @@
 //! Because the clients enforce this, new code needs no special care. The only exception is an
 //! update of the counters in the status: see `write_cluster_status`.
 //!
-//! See docs/decisions/2027-01-01-cached-passes.md.
+//! A cached pass follows only a reconciliation that had nothing to do. It reuses the connections to
+//! the members, whereas a live one opens new connections and logs in again. Reads bypass a cache
+//! that is not in sync, and Secrets are always read from the API server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

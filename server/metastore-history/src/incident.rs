@@ -1,4 +1,4 @@
-//! Groups deletions and bulk edits into incidents. `docs/decisions/2026-12-26-incidents.md`
+//! Groups deletions and bulk edits into incidents. `docs/reference/incidents.md`
 //! explains the rules.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};

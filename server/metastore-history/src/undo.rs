@@ -1,7 +1,6 @@
 //! `undo`: shows a plan, and writes past values into the running cluster.
 //!
-//! It never writes Kubernetes objects: `docs/decisions/2027-01-01-objects-through-the-api-server.md`
-//! says why.
+//! It never writes Kubernetes objects: `docs/design/rationale.md` says why.
 
 mod plan;
 mod report;

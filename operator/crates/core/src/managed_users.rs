@@ -3,7 +3,21 @@
 //! The role `metastore-operator/NAME` only says that some operator has created a user. A mirror and
 //! a backup carry that role to other clusters, where the user has no `MetaStoreUser` yet. So the
 //! operator deletes a user, or generates a new password for it, only if the user is in this record.
-//! See docs/decisions/2027-01-04-managed-users.md.
+//!
+//! The record is in the ConfigMap `<cluster>-identity`, with the UID of the `MetaStoreCluster`, and
+//! is ignored if that UID differs. A record inside the cluster would be copied with the data, and a
+//! standby even has the same cluster ID. A finalizer on each `MetaStoreUser` would block the
+//! deletion of a namespace while the cluster or the operator is down.
+//!
+//! * A user is recorded before it is created. It is deleted only if it is recorded, has the role,
+//!   and a successful list has no object for it. An undecodable object is recognised by its UID.
+//! * Deleted users stay in the record, so that they are deleted again if a restore brings them
+//!   back. When the record is full, the oldest of them are forgotten.
+//! * Deletions run first, and one failed change does not block the next, so that an unrelated error
+//!   does not keep access from being revoked. A permission outlasts its removal only while the
+//!   grant that replaces it is failing.
+//! * Objects and passwords are not moved to another cluster automatically, because the operator
+//!   cannot distinguish a switchover from a copy for testing.
 
 use serde::{Deserialize, Serialize};
 

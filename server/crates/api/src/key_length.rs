@@ -2,7 +2,20 @@
 //!
 //! The member that receives a write checks it before the proposal. Applying an entry never depends
 //! on the limit, so members with different settings cannot diverge.
-//! `docs/decisions/2027-01-04-long-keys.md` has the reasons.
+//!
+//! Very long keys need much more memory than in etcd: applying an entry copies each key several
+//! times, and RocksDB keeps keys in its indexes. Only new keys are limited, so that all data from
+//! etcd stays usable. If a request puts a key above the limit, the member finds out whether it is
+//! new:
+//!
+//! 1. It waits for a read index, or a lagging follower would reject the update of a key that it has
+//!    not seen yet.
+//! 2. It checks the permissions, so that the error does not reveal whether the key exists.
+//! 3. It evaluates the comparisons, and looks only at the branches that would run. A conditional
+//!    update of a key that was just deleted must get a failed comparison, and not an error.
+//!
+//! The store can change before the write is applied. A check during the apply would have no such
+//! race, but each rejected key would go through the Raft log of all members.
 
 use metastore_proto::RequestError;
 use metastore_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};

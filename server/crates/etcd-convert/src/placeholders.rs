@@ -1,7 +1,21 @@
 //! Placeholders for etcd's files in a MetaStore data directory.
 //!
 //! They make etcd refuse to start rather than form an empty cluster, and make tools treat the
-//! member as initialized. docs/decisions/2026-12-26-placeholders-for-etcd.md explains their form.
+//! member as initialized.
+//!
+//! `member/wal` and `--wal-dir` get an empty `.wal` file, so etcd concludes that a WAL exists,
+//! finds no valid segment, and exits. `member/snap/db` has to meet three needs: etcd must refuse to
+//! start, a backup script's `cp` must fail, and k0s and RKE2 must see a member that has joined.
+//! (Their source code looks for these paths, and k0s requires a file that is not a directory.) Only
+//! a socket meets all three:
+//!
+//! | If `db` is | What goes wrong |
+//! |---|---|
+//! | a small file, even with mode 000 | `cp` succeeds as root |
+//! | a directory (the fallback without sockets) | k0s sees a member that has not joined |
+//! | a FIFO | `cp` hangs |
+//! | a dangling symlink | etcd creates its target, and k0s sees a member that has not joined |
+//! | a real etcd database | keeping it up to date doubles the writes |
 
 use std::fs::{self, File};
 use std::io;

@@ -2,7 +2,11 @@
 //!
 //! The reserve is a preallocated file that is deleted at startup if the disk is full. Until the
 //! reserve can be recreated, puts may be rejected so that clients do not use up the freed space.
-//! See docs/decisions/2026-12-26-disk-reserve.md.
+//!
+//! The file is created only when space runs short, or every copy of a data directory would include
+//! it. It is not deleted while the member runs, because another process that is filling the disk
+//! would take that space too. A full disk does not raise `NOSPACE`: that alarm would stop all
+//! writes even if the other members form a quorum, and would outlast its cause.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@
 //! [`detector`] uses those reports to detect two conditions. With *peer delay*, the peers wait much
 //! longer for this member than for each other, and a leader then transfers the leadership. In a
 //! *storage stall*, the member is waiting for its disk, so it also stops serving clients. Each
-//! member decides only about itself. See docs/decisions/2027-01-01-slow-members.md.
+//! member decides only about itself. `docs/design/rationale.md` has the reasons.
 
 mod detector;
 

@@ -5,7 +5,25 @@
 //! browser ─► access: secret, host, origin, route ─► login: token ─► upstream: TLS ─► member
 //! ```
 //!
-//! docs/decisions/2026-12-29-web-ui-proxy.md explains how it keeps other users and web pages out.
+//! Every local user can connect to its port, and any web page can make the browser do so. Neither
+//! may use its credentials:
+//!
+//! * Every URL begins with a random secret. A cookie would be sent to every port of 127.0.0.1, and
+//!   a header would leave the page's own files open. The web UI uses relative URLs and sends no
+//!   `Referer`. Checking who owns the connection is not portable, and does not stop web pages.
+//! * The secret never appears on a command line, where other users could read it. The browser is
+//!   opened on a private file, which redirects to the URL.
+//! * `Host` must be a loopback name, and the request must be same-origin, even with the secret.
+//! * Only the web UI's routes and a short list of headers are forwarded, and no WebSocket.
+//! * The auth token never reaches the browser. If its renewal fails, requests fail too, because
+//!   without a token they would run as the certificate's user. The exception is the Overview page,
+//!   which must work without a quorum. It shows one member's view, so each run uses one member.
+//! * The kubectl plugin reaches the Pod through a private Unix socket, because a port from
+//!   `kubectl port-forward` would be open to every local user.
+//!
+//! After the proxy exits, another user can listen on its port. An open tab would send that server
+//! the token of a login within the browser, and the server could install a service worker that sees
+//! the secret of a later run on the same port. The port is therefore random by default.
 
 mod access;
 mod browser;
