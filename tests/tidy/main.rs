@@ -5,6 +5,7 @@
 //! fix`) writes the generated pages instead of comparing them.
 
 mod charts;
+mod commands;
 mod cycles;
 mod suites;
 

@@ -2,7 +2,6 @@
 # of the guide.
 # shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
-guide_file=$root/docs/guides/kubeadm.md
 command_timeout=$((600 * ${TIMEOUT_FACTOR:-1}))
 # shellcheck disable=SC2034 # For `eventually`.
 poll_seconds=2
@@ -12,22 +11,11 @@ addresses=()
 
 # --- the guide
 
-# guide_block LANGUAGE HEADING [STEP]: prints the code in that step of the section's numbered list,
-# or without STEP, the section's code outside of the list.
-guide_block() {
-    awk -v language="$1" -v heading="$2" -v step="${3:-0}" '
-        /^ *```$/ { is_in_block = is_wanted = 0; next }
-        is_wanted { print substr($0, indent); found = 1 }
-        is_in_block { next }
-        /^#+ / { sub(/^#+ /, ""); section = $0 }
-        /^[^ ]/ { number = /^[0-9]+\. / ? $1 + 0 : 0 }
-        /^ *```/ {
-            is_in_block = 1
-            indent = index($0, "`")
-            is_wanted = section == heading && number == step && $1 == "```" language
-        }
-        END { exit !found }' "$guide_file" || die "the guide has no code in '$2' ${3:-}"
-}
+# shellcheck source=tests/e2e/pages.sh
+source "$here/../pages.sh"
+
+# guide_block LANGUAGE HEADING [STEP]
+guide_block() { page_step guides/kubeadm.md "$@"; }
 
 image_settings=$(guide_block yaml "Name the image")
 metrics_settings=$(guide_block yaml "Monitor the members" | grep '^    ')

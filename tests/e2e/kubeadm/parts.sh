@@ -182,7 +182,8 @@ start_mirror_and_move_api_servers() {
     manifest=$(guide_block sh "Write the mirror's manifest")
     for node in 1 2 3; do
         step "cp$node: Start the mirror"
-        variables=$(guide_block sh "Start the mirror" $((node == 1 ? 1 : 2)))
+        variables=$(guide_block sh "Start the mirror" 2)
+        [ "$node" != 1 ] || variables=$(guide_block sh "Start the mirror" 1)
         shell "$node" "$variables"$'\n'"$manifest"
     done
 
@@ -210,7 +211,7 @@ cut_over() {
 # The member must exit with MESSAGE. Then corrects the mistake as the guide says.
 last_stage_without_step() {
     local node=$1 number
-    grep -qF -e "\`$3\`" "$guide_file" || die "the guide does not explain '$3'"
+    grep -qF -e "\`$3\`" "$root/docs/guides/kubeadm.md" || die "the guide does not explain '$3'"
 
     guide "$node" "Save kubeadm's configuration"
     for number in 1 2 3 4 5; do

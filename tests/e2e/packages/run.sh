@@ -2,13 +2,14 @@
 # `make e2e SUITE=packages`: tests the artifacts of `make dist`.
 #
 # The packages and the tarball are installed on two Debian machines, which systemd-nspawn boots. The
-# commands come from docs/guides/user-guide.md. The image runs in a chroot, with the command lines
+# commands come from the guides. The image runs in a chroot, with the command lines
 # that third-party tools pass to etcd's image.
 #
 #   KUBEADM=PATH   a kubeadm binary; its static Pod for etcd is tested, too
 set -euo pipefail
 
 source "$(dirname "${BASH_SOURCE[0]}")/../suite.sh"
+source tests/e2e/pages.sh
 dist=$(realpath "${CARGO_TARGET_DIR:-target}/dist")
 debian=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/debian-$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
 
@@ -51,12 +52,11 @@ on() {
     nsenter --all --target "$(pgrep --newest --parent "${pids[$1]}")" env --chdir=/srv - HOME=/srv \
         PATH=/usr/local/bin:/usr/sbin:/usr/bin "${@:2}"
 }
-# run_guide_section MACHINE HEADING: runs the first block of commands below this heading.
+# run_guide_section MACHINE PAGE HEADING: runs the commands below this heading.
 run_guide_section() {
     local commands
-    say "$1: $2"
-    commands=$(sed -n "/^### $2\$/,/^\`\`\`\$/p" docs/guides/user-guide.md | sed '1,/^```sh/d;$d')
-    [ -n "$commands" ] || die "the guide has no commands for: $2"
+    say "$1: $3"
+    commands=$(page_step "$2" sh "$3") || exit
     on "$1" timeout 120 bash -euo pipefail -c "$commands" </dev/null >"$work/output" 2>&1 || die "$(cat "$work/output")"
 }
 http_status() { ip netns exec "$netns-a" curl --silent --noproxy '*' --output /dev/null --write-out '%{http_code}' --data '{"key":"a2V5"}' "$@" localhost:2379/v3/kv/range; }
@@ -75,15 +75,15 @@ for machine in a b; do
     eventually "machine $machine has booted" on $machine systemctl is-active multi-user.target
 done
 
-run_guide_section a "Install the packages"
+run_guide_section a guides/user-guide.md "Install the packages"
 output_is inactive on a sh -c '! systemctl is-active metastore'
 output_is disabled on a sh -c '! systemctl is-enabled metastore'
-run_guide_section a "Start the service"
+run_guide_section a guides/user-guide.md "Start the service"
 on a metastorectl put key backed-up
 output_is 200 http_status
 output_is 403 http_status --header 'Origin: http://evil.example'
 output_is 421 http_status --header 'Host: evil.example' --header 'Origin: http://evil.example'
-run_guide_section a "Back up the service"
+run_guide_section a guides/user-guide.md "Back up the service"
 on a metastorectl put key newer
 
 say "a: an upgrade restarts the member"
@@ -92,24 +92,24 @@ on a sh -c 'dpkg --install metastore_*.deb' >/dev/null
 [ "$(on a systemctl show --property MainPID metastore)" != "$before" ] || die "the upgrade did not restart the member"
 output_is newer on a metastorectl get key --print-value-only
 
-run_guide_section b "Install the tarball"
-run_guide_section b "Join a cluster"
+run_guide_section b guides/user-guide.md "Install the tarball"
+run_guide_section b guides/user-guide.md "Join a cluster"
 eventually "b is promoted" on a metastorectl member promote "$(on a metastorectl member list | sed -n 's/,.*10.0.0.2.*//p')"
 eventually "b serves" on b metastorectl get key
 output_is newer on b metastorectl get key --print-value-only
 
 on b systemctl disable --now metastore
-run_guide_section a "Force a new cluster"
+run_guide_section a guides/user-guide.md "Force a new cluster"
 ! on a systemctl show-environment | grep ETCD_ || die "the next restart would force a new cluster again"
 on a metastorectl put forced yes
 output_is newer on a metastorectl get key --print-value-only
 
 say "a: a restore that fails changes nothing"
 on a mv backup.db moved.db
-! (run_guide_section a "Restore the service") 2>/dev/null || die "the restore succeeded without a backup file"
+! (run_guide_section a guides/user-guide.md "Restore the service") 2>/dev/null || die "the restore succeeded without a backup file"
 output_is newer on a metastorectl get key --print-value-only
 on a mv moved.db backup.db
-run_guide_section a "Restore the service"
+run_guide_section a guides/user-guide.md "Restore the service"
 output_is backed-up on a metastorectl get key --print-value-only
 
 on a apt-get purge --yes metastore | grep "was kept"
@@ -120,7 +120,7 @@ on b rm -r /var/lib/metastore /etc/default/metastore
 (cd "$work/b/srv" && apt_download etcd-server)
 on b sh -c 'dpkg --force-depends --install etcd-server_*.deb' >/dev/null 2>&1
 eventually "etcd serves" on b metastorectl put key from-etcd
-run_guide_section b "Replace etcd on this machine"
+run_guide_section b guides/user-guide.md "Replace etcd on this machine"
 output_is from-etcd on b metastorectl get key --print-value-only
 for machine in a b; do stop $machine && unset "pids[$machine]"; done
 

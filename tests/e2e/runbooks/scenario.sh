@@ -38,7 +38,7 @@ all=10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
 
 # on MACHINE COMMAND…: runs a program, or `follow`, with that machine's /var/lib.
 export root
-export -f follow page_block page_span say die
+export -f follow page_commands page_block page_span say die
 on() { unshare --mount bash -c 'mount --bind "$0" /var/lib && "$@"' "$work/$1" "${@:2}"; }
 
 # start NAME COMMAND…: runs COMMAND in the background, in a process group of its own.

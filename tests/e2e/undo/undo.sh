@@ -2,6 +2,10 @@
 # commands of docs/guides/undo.md. A disk is a directory with a file.
 # shellcheck shell=bash disable=SC2154,SC2034 # Shares variables with ../control-plane/scenario.sh.
 
+root=$(cd "$here/../../.." && pwd)
+# shellcheck source=tests/e2e/pages.sh
+source "$here/../pages.sh"
+
 disks=$work/disks
 mkdir "$disks"
 
@@ -26,13 +30,7 @@ compaction_interval=5m
 # guide_step NUMBER: runs the last commands of that step of the guide.
 guide_step() {
     local commands
-    commands=$(awk -v heading="### $1. " '
-        /^#+ / { is_in_step = index($0, heading) == 1 }
-        /^```$/ { is_in_block = 0 }
-        is_in_block { block = block $0 "\n" }
-        is_in_step && /^```sh$/ { is_in_block = 1; block = "" }
-        END { printf "%s", block }' "$here/../../../docs/guides/undo.md")
-    [ -n "$commands" ] || die "step $1 of the guide has no commands"
+    commands=$(page_numbered_section guides/undo.md "$1") || exit
     bash -euo pipefail -c "$commands"
 }
 

@@ -2,14 +2,12 @@
 # the manifest from docs/guides/kubeadm.md. They assume IPv4.
 # shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
+# shellcheck source=tests/e2e/pages.sh
+source "$here/../pages.sh"
+
 # urls PORT [names]: prints the nodes' URLs, comma-separated. With `names`, each is prefixed with
 # `node-N=`.
 urls() { for node in 1 2 3; do echo "${2:+node-$node=}https://$(host_port "$(node_ip "$node")" "$1")"; done | paste --serial --delimiters=,; }
-# guide_commands TEXT: prints the first code block in the guide that contains TEXT.
-guide_commands() {
-    awk -v text="$1" '/^```/ { if (found) { printf "%s", block; exit } block = ""; next }
-        { block = block $0 "\n"; found = found || index($0, text) }' "$root/docs/guides/kubeadm.md"
-}
 pod_is_ready() { kubectl -n kube-system wait --for=condition=Ready "pod/$1" --timeout=5s; }
 
 create_kubeadm_etcd() {
@@ -53,7 +51,7 @@ step "kubeadm creates an etcd on three nodes" create_kubeadm_etcd
 # write_manifest NODE INITIAL_CLUSTER_STATE INITIAL_CLUSTER: writes MetaStore's static Pod manifest.
 write_manifest() {
     in_node "$1" env node="node-$1" address="$(node_ip "$1")" image=metastore:0.1.0 state="$2" members="$3" etcd="$(urls 2379)" \
-        bash -euc "$(guide_commands manifests/metastore.yaml)"
+        bash -euc "$(page_block guides/kubeadm.md manifests/metastore.yaml)"
 }
 ctl() { kubectl -n kube-system exec metastore-node-1 -- metastorectl "$@"; }
 start_mirror() {
@@ -75,7 +73,7 @@ step "three static Pods mirror etcd" start_mirror
 move_client_address() {
     local node
     for node in 1 2 3; do
-        in_node "$node" bash -euc "$(guide_commands 127.0.0.1:2379,)"
+        in_node "$node" bash -euc "$(page_block guides/kubeadm.md 127.0.0.1:2379,)"
         eventually "etcd releases the address" is_listening "$node" metastore
         eventually "etcd of node $node is back" pod_is_ready "etcd-node-$node"
     done

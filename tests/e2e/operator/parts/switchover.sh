@@ -3,21 +3,21 @@
 # docs/guides/applications.md.
 # shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
+# shellcheck source=tests/e2e/pages.sh
+source "$here/../pages.sh"
+
 examples=$root/examples/kubernetes
 applications=(shop orders)
 
 # guide_step STEP: prints the commands of a step of the guide. `3:1,3` selects the first and the
 # third code block of step 3.
 guide_step() {
-    awk -v step="${1%:*}." -v blocks="${1#*:}" -v all="$([[ $1 == *:* ]] || echo 1)" '
-        /^## / { in_section = /Move to another cluster/ }
-        in_section && /^[0-9]\./ { in_step = ($1 == step) }
-        in_section && in_step && /^ *```/ { in_block = !in_block; block += in_block; next }
-        in_block && (all || index(blocks, block)) { print substr($0, 4) }
-    ' "$root/docs/guides/applications.md" | grep .
+    local step blocks
+    IFS=: read -r step blocks <<<"$1"
+    page_step guides/applications.md sh "Move to another cluster" "$step" "$blocks"
 }
-# follow STEP [SED_SCRIPT]: runs a step, after adapting it.
-follow() {
+# follow_step STEP [SED_SCRIPT]: runs a step, after adapting it.
+follow_step() {
     local commands
     commands=$(guide_step "$1" | sed "${2:-}")
     env old="$old" new="$new" bash -euo pipefail -c "$commands"
@@ -46,7 +46,7 @@ applications_work() {
 # for_applications STEP: runs a step for each application.
 for_applications() {
     local name
-    for name in "${applications[@]}"; do follow "$1" "s/shop/$name/g"; done
+    for name in "${applications[@]}"; do follow_step "$1" "s/shop/$name/g"; done
     applications_work
 }
 incarnations() { for name in "${applications[@]}"; do incarnation "$(pod_of "$name")"; done; }
@@ -70,9 +70,9 @@ step "two applications use a cluster" start_applications
 
 # --- a warm standby
 create_standby() {
-    follow 2
-    follow 3:1,3
-    follow 4
+    follow_step 2
+    follow_step 3:1,3
+    follow_step 4
     kubectl delete msu "$new-forgotten"
     for_applications 5:1
 }
@@ -84,7 +84,7 @@ cut_over() {
     local before
     before=$(incarnations)
     eventually "nobody writes to the primary" has_no_direct_writes
-    follow 6 "s/cutover: {}/cutover: {maxPause: 30s}/"
+    follow_step 6 "s/cutover: {}/cutover: {maxPause: 30s}/"
 
     kubectl wait --for=condition=Ready "msu/$new-shop" "msu/$new-orders" --timeout="${timeout_seconds}s"
     applications_work
@@ -106,7 +106,7 @@ step "the standby cuts over, and the applications keep working without a restart
 
 finish_move() {
     for_applications 7
-    follow 8
+    follow_step 8
     applications_work
     output_is "$(cat "$work/password")" field secret "$new-orders-user" '{.data.password}'
 }
@@ -119,9 +119,9 @@ restore() {
     create_volume_store backups
     kubectl exec deployment/shop -- metastorectl put shop/last write
 
-    follow 2
-    follow 3:2,3 "s|deployment/shop|& deployment/orders|; s|app=shop|'app in (shop, orders)'|"
-    follow 4
+    follow_step 2
+    follow_step 3:2,3 "s|deployment/shop|& deployment/orders|; s|app=shop|'app in (shop, orders)'|"
+    follow_step 4
     for_applications 5
     output_is write value "$new" shop/last
     eventually "the old cluster has stopped" output_is Hibernated field msc "$old" '{.status.phase}'

@@ -11,9 +11,8 @@ wait_for_writes
 
 say "etcd's files are deleted"
 for machine in 1 2 3; do
-    for directory in etcd-snap etcd-wal; do
-        rm -r "$machine/etcd/$(page_span reference/backup.md "member/$directory")"
-    done
+    rm -r "$machine/etcd/$(page_span reference/backup.md member/etcd-snap)"
+    rm -r "$machine/etcd/$(page_span reference/backup.md member/etcd-wal)"
     restart_member "$machine" --data-dir /var/lib/etcd
 done
 has_all_writes 10.0.0.{1,2,3}:2379
