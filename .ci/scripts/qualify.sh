@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `make qualify`: runs the release checks on the files of `make dist`, and records each result with
-# its commit in docs/design/results.md. Takes most of a day, and needs root and an idle machine.
+# its commit in tests/results. Takes most of a day, and needs root and an idle machine.
 #
 #   make qualify                        every part that has not passed on this build yet
 #   make qualify PARTS="seeds kind"     only these parts, even if they have passed
@@ -17,8 +17,7 @@ source tests/tools/common.sh
 product=(Cargo.{toml,lock} server operator proto charts crds)
 product+=(.ci/scripts/{dist,images,portability}.sh)
 
-results=docs/design/results.md
-benchmarks=docs/design/benchmarks.md
+results=tests/results
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 output=$target/qualify
 # Each run has its own binaries, so that starting one does not disturb another.
@@ -98,22 +97,24 @@ add_check_history() {
 # replace_section FILE NAME: replaces what is between the markers of NAME with the standard input.
 replace_section() {
     local begin="<!-- begin $2 -->" end="<!-- end $2 -->"
-    grep -qxF "$begin" "$1" || printf '\n## %s\n\n%s\n%s\n' "$2" "$begin" "$end" >>"$1"
     { echo && cat && echo; } >"$output/section"
     sed -i -e "/^$begin/r $output/section" -e "/^$begin/,/^$end/{/^<!-- /!d}" "$1"
 }
+
+# tables_as_tsv FILE: prints the rows of the file's Markdown tables, with tabs between the cells.
+tables_as_tsv() { sed -E '/^\|[^-]/!d; s/\*\*//g; s/^\| *| *\|$//g; s/ *\| */\t/g' "$1"; }
 
 # record PART COMMAND RESULT MINUTES
 record() {
     local log=$output/$1.log page conditions brief table
     conditions="Measured with \`$2\` on $(date -I), at commit $commit, on $(nproc) cores."
-    sed -i "/^| $1 |/d" "$results"
-    echo "| $1 | \`$2\` | $commit | $(date -I) | $4 | $3 |" >>"$results"
+    sed -i "/^$1\t/d" "$results/checks.tsv"
+    printf '%s\t%s\t%s\t%s\t%s\t%s\n' "$1" "$2" "$commit" "$(date -I)" "$4" "$3" >>"$results/checks.tsv"
     [[ $1 == bench* && $3 == passed ]] && grep -q '^|' "$log" || return 0
     # These repeat a benchmark under other conditions, and only their verdict counts.
     [[ ! $1 =~ ^bench-(busy|degraded-long|overload-cpu)$ ]] || return 0
 
-    printf '%s\n\n%s\n' "$conditions" "$(grep '^|' "$log")" | replace_section "$benchmarks" "$1"
+    { echo "# $conditions" && tables_as_tsv "$log"; } >"$results/$1.tsv"
 
     case $1 in
     bench)
@@ -144,7 +145,7 @@ selected=${PARTS:-}
 unset PARTS ARGUMENTS DURATION SEED SUITE SUITES TESTS MAKEFLAGS MAKELEVEL APISERVER_ARGS \
     HOLD_SECONDS INCIDENTS IP_FAMILY JOBS KILL_INTERVAL LATE_SECONDS METASTORE_BIN MINUTES NODES PODS \
     PROVIDER ROUNDS SECONDS_MIN TIMEOUT_FACTOR WITHOUT_TLS CHECK_HISTORY "${!METASTORE_TEST_@}"
-git diff --quiet HEAD -- tests || die "the tests have uncommitted changes: commit them first"
+git diff --quiet HEAD -- tests ":!$results" || die "the tests have uncommitted changes: commit them first"
 use_dist
 
 failed=()
@@ -152,7 +153,7 @@ for part in "${parts[@]}"; do
     name=${part%%: *} command=${part#*: }
     if [ -n "$selected" ]; then
         [[ " $selected " == *" $name "* ]] || continue
-    elif grep -F "| $name | \`$command\` | $commit |" "$results" | grep -q '| passed |$'; then
+    elif grep -F "$name"$'\t'"$command"$'\t'"$commit" "$results/checks.tsv" | grep -q $'\tpassed$'; then
         continue
     fi
 
