@@ -83,10 +83,8 @@ for binary in metastorectl metastoreutl metastore-history; do
 done
 cp server/metastore/package/metastore.service "$tree/lib/systemd/system/"
 cp server/metastore/package/metastore.sysusers "$tree/lib/sysusers.d/metastore.conf"
+.ci/scripts/package-docs.sh "$tree/share/doc/metastore"
 cp LICENSE CHANGELOG.md server/metastore/package/metastore.default "$tree/share/doc/metastore/"
-# Log messages and alerts refer to these pages by their paths.
-git ls-files -z SECURITY.md docs ':!docs/book.toml' | xargs -0 cp --parents --target-directory "$tree/share/doc/metastore"
-cp --parents charts/metastore-operator/files/{dashboard.json,*rules.yaml} "$tree/share/doc/metastore"
 
 # The linked crates: name, version and licence.
 crates=$(cargo tree --locked --edges normal,no-proc-macro --prefix none --format '{p}|{l}' "${packages[@]}" |

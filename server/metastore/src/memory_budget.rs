@@ -1,6 +1,6 @@
 //! Divides `--memory-budget-bytes` among the caches, the buffers and the clients of a member.
 //!
-//! `docs/operations/sizing.md` has a table of the shares, with examples.
+//! `docs/operations/production.md` has a table of the shares, with examples.
 
 use std::fs;
 use std::path::Path;
@@ -234,7 +234,7 @@ mod tests {
         assert_eq!(MemoryBudget::new(1), MemoryBudget::new(BYTES_MIN));
     }
 
-    /// The examples in `docs/operations/sizing.md`.
+    /// The examples in `docs/operations/production.md`.
     #[test]
     fn shares_are_as_documented() {
         let shares = |mebibytes: u64| {

@@ -142,7 +142,7 @@ fn recover(directories: &[Directory], history: &History<'_>) -> (Option<Recovere
 }
 
 /// Names the directory with the newest data, and the survivor by the rule in
-/// `docs/reference/maintenance.md`. Each directory comes with the position that its own files
+/// `docs/operations/recovery.md`. Each directory comes with the position that its own files
 /// reach.
 fn print_choice(ends: &[(&Directory, Option<LogPosition>)], recovered: &Recovered) {
     let newest = ends

@@ -83,7 +83,7 @@ on a metastorectl put key backed-up
 output_is 200 http_status
 output_is 403 http_status --header 'Origin: http://evil.example'
 output_is 421 http_status --header 'Host: evil.example' --header 'Origin: http://evil.example'
-run_guide_section a guides/user-guide.md "Back up the service"
+run_guide_section a operations/recovery.md "Back up"
 on a metastorectl put key newer
 
 say "a: an upgrade restarts the member"
@@ -99,17 +99,17 @@ eventually "b serves" on b metastorectl get key
 output_is newer on b metastorectl get key --print-value-only
 
 on b systemctl disable --now metastore
-run_guide_section a guides/user-guide.md "Force a new cluster"
+run_guide_section a operations/recovery.md "Force a new cluster"
 ! on a systemctl show-environment | grep ETCD_ || die "the next restart would force a new cluster again"
 on a metastorectl put forced yes
 output_is newer on a metastorectl get key --print-value-only
 
 say "a: a restore that fails changes nothing"
 on a mv backup.db moved.db
-! (run_guide_section a guides/user-guide.md "Restore the service") 2>/dev/null || die "the restore succeeded without a backup file"
+! (run_guide_section a operations/recovery.md "Restore the service") 2>/dev/null || die "the restore succeeded without a backup file"
 output_is newer on a metastorectl get key --print-value-only
 on a mv moved.db backup.db
-run_guide_section a guides/user-guide.md "Restore the service"
+run_guide_section a operations/recovery.md "Restore the service"
 output_is backed-up on a metastorectl get key --print-value-only
 
 on a apt-get purge --yes metastore | grep "was kept"
@@ -120,7 +120,7 @@ on b rm -r /var/lib/metastore /etc/default/metastore
 (cd "$work/b/srv" && apt_download etcd-server)
 on b sh -c 'dpkg --force-depends --install etcd-server_*.deb' >/dev/null 2>&1
 eventually "etcd serves" on b metastorectl put key from-etcd
-run_guide_section b guides/user-guide.md "Replace etcd on this machine"
+run_guide_section b guides/migration.md "Replace etcd on this machine"
 output_is from-etcd on b metastorectl get key --print-value-only
 for machine in a b; do stop $machine && unset "pids[$machine]"; done
 

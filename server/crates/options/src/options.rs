@@ -347,7 +347,7 @@ options! {
         .when_empty("`<name>.metastore`, or `<name>.etcd` if the binary is invoked as `etcd`");
     wal_dir: Option<PathBuf> = O::new(G::Member, "wal-dir", K::Text, "", "Directory for the Raft log, to put it on a dedicated disk.")
         .when_empty("inside the data directory");
-    snapshot_count: Option<u64> [positive] = O::new(G::Member, "snapshot-count", K::Unsigned, "10000", "Number of applied entries between Raft snapshots. After a snapshot, the Raft log can be truncated.")
+    snapshot_count: Option<u64> [positive] = O::new(G::Member, "snapshot-count", K::Unsigned, "10000", "Number of applied entries between Raft snapshots. After a snapshot, the Raft log can be truncated. Unless this option is set, a snapshot also waits for 128 MiB of new log entries, or at least 32 MiB with the memory engine.")
         .unit("entries")
         .when_empty("0 = the default");
     heartbeat_interval: Duration [Duration::from_millis] = O::new(G::Member, "heartbeat-interval", K::Unsigned, "100", "Interval between the leader's heartbeats.")
@@ -378,7 +378,7 @@ options! {
         .when_empty("0 = no limit");
     grpc_keepalive_min_time: Duration = O::new(G::Member, "grpc-keepalive-min-time", K::Duration, "5s", "Minimum interval between client pings; clients that ping more often are disconnected.")
         .when_empty("0 = 5 min");
-    grpc_keepalive_interval: Option<Duration> [keepalive_interval] = O::new(G::Member, "grpc-keepalive-interval", K::Duration, "2h0m0s", "Interval at which the server pings idle clients. Values below 1s are raised to 1s.")
+    grpc_keepalive_interval: Option<Duration> [keepalive_interval] = O::new(G::Member, "grpc-keepalive-interval", K::Duration, "2h0m0s", "Interval at which the server pings idle clients. Values below 1s are raised to 1s. At 2h or more, the server sends no pings, and relies on TCP keepalives.")
         .when_empty("0 = never");
     grpc_keepalive_timeout: Option<Duration> = O::new(G::Member, "grpc-keepalive-timeout", K::Duration, "20s", "Timeout for a keepalive ping, after which the connection is closed.")
         .when_empty("0 = never");

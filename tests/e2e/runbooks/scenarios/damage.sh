@@ -46,9 +46,9 @@ ctl 10.0.0.4:2379 defrag
 follow block tutorials/self-healing.md "dd of=" c/member 4/metastore/member
 if ctl 10.0.0.4:2379 scrub 2>&1; then die "the scrub has found nothing"; fi
 # Which table has the flipped bit decides whether this succeeds.
-if follow span operations/self-healing.md rescue.db URL 10.0.0.4:2379 2>&1; then metastoreutl verify rescue.db; fi
+if follow span operations/recovery.md rescue.db URL 10.0.0.4:2379 2>&1; then metastoreutl verify rescue.db; fi
 stop metastore-4
-follow block reference/backup.md "metastoreutl recover" "/mnt/a /mnt/b /mnt/c" 4/metastore 2>&1
+follow block operations/recovery.md "metastoreutl recover" "/mnt/a /mnt/b /mnt/c" 4/metastore 2>&1
 for machine in 1 2 3; do restore "$machine" recovered.db recovered; done
 start_cluster metastore
 output_is kept value "$all" key

@@ -5,11 +5,11 @@
 guide=guides/undo.md
 export CLUSTER_DIR=$work/cluster KUBECONFIG=$work/cluster/admin.kubeconfig KUBECACHEDIR=$work/cache
 
-# restore MACHINE: follows "Back up and restore" in the user guide, with the flags for Kubernetes.
+# restore MACHINE: follows "Restore a snapshot", with the flags for Kubernetes.
 restore() {
     local address=http://10.0.0.$1 bump
     bump=$(page_span $guide --bump-revision)
-    start "metastore-$1" on "$1" follow block guides/user-guide.md "--initial-cluster-token restore-1" \
+    start "metastore-$1" on "$1" follow block operations/recovery.md "--initial-cluster-token restore-1" \
         backup.db "noon.db $bump" http://10.0.0.1 "$address" \
         … "--listen-client-urls $address:2379 --advertise-client-urls $address:2379"
     wait_until_healthy "10.0.0.$1:2379"

@@ -1,7 +1,7 @@
 # Restores three members from a snapshot, and recovers from the loss of a quorum.
 # shellcheck shell=bash disable=SC2154 # scenario.sh sets the variables.
 
-guide=guides/user-guide.md
+guide=operations/recovery.md
 start_cluster metastore
 start_writer "$all"
 stop writer
@@ -39,7 +39,7 @@ output_is backed-up value 10.0.0.3:2379 key
 say "Copying files is not a backup: a stopped member's directory is mirrored twice"
 for _ in 1 2; do
     stop metastore-3
-    follow span reference/backup.md "rsync -a --delete" --delete "--delete 3/metastore/ mirrored/"
+    follow span $guide "rsync -a --delete" --delete "--delete 3/metastore/ mirrored/"
     start_server metastore 3
     wait_until_healthy "$all"
 done

@@ -35,7 +35,7 @@ wait_for_writes
 
 say "Roll back: with downtime"
 stop writer
-on 9 follow block $guide "--data-dir /var/lib/etcd-new \\" 2>&1
-start etcd-9 on 9 follow block $guide "etcd --name n1"
+on 9 follow block guides/migration.md "--from-snapshot snapshot.db" 2>&1
+start etcd-9 on 9 follow block guides/migration.md "etcd --name n1"
 start_writer 10.0.0.9:2379
 has_all_writes 10.0.0.9:2379

@@ -11,8 +11,8 @@
 //! memory of its response (`reads`), which stays reserved until the response has been sent
 //! (`responses`). All pools of bytes draw on the same memory (`memory`).
 //!
-//! The section "Overload protection" of `docs/design/architecture.md` lists every limit that a
-//! request passes. Keep that table up to date when you change a limit.
+//! `docs/reference/overload.md` lists every limit that a request passes. Keep that table up to date
+//! when you change a limit.
 
 mod catch_up;
 mod decoded;

@@ -378,7 +378,7 @@ This page lists the metrics that a member serves at `/metrics` on its client por
 Metrics that begin with `metastore_` are specific to MetaStore.
 All others have the name, type, labels and buckets that they have in etcd 3.7, so dashboards and alerts for etcd keep
 working. The last column is also the `# HELP` line.
-[User guide](../guides/user-guide.md#monitoring) · [dashboard and alerts](../operations/monitoring.md)
+[Monitoring](../operations/monitoring.md) describes the dashboard and the alerts.
 
 These etcd metrics are omitted because they do not apply: `go_*` other than
 `go_goroutines` and `go_threads`, `etcd_server_go_version` (there is no Go), `etcd_grpc_proxy_*`, `etcd_debugging_store_*` (the v2 store),
