@@ -58,6 +58,10 @@ const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 /// progress.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 * 1024;
+/// The largest flow-control window that HTTP/2 allows. h2 returns a connection's credit only when
+/// the application reads, so with a smaller window a few unread streams would block all others.
+/// Each stream's own window still bounds what that stream buffers.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// How often a failed endpoint is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -115,7 +119,8 @@ impl Endpoint {
             .build()
             .map_err(|error| DialError::Uri(name.to_owned(), error))?;
 
-        let mut transport = tonic::transport::Endpoint::from(uri);
+        let mut transport = tonic::transport::Endpoint::from(uri)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         if !options.keepalive_time.is_zero() {
             transport = transport
                 .http2_keep_alive_interval(metastore_proto::ping_interval(options.keepalive_time))
