@@ -50,9 +50,9 @@ const CONVERSION_FACTOR: u64 = 2;
 const TOO_MANY_WATCHES: &str =
     "rpc error: code = ResourceExhausted desc = etcdserver: too many requests";
 
-/// The error of a stream that the hub has evicted in the middle of a response.
-const EVICTED: &str = "the member ended this watch stream, because the client was not reading it \
-                       and memory was low";
+/// The error of a stream that the hub has ended in the middle of a response.
+const EVICTED: &str = "the member ended this watch stream in the middle of a response, because the \
+                       client was not reading it, or because its events could not be read";
 
 /// Handles a bidirectional `Watch.Watch` stream.
 pub fn serve(call: StreamCall, requests: Requests, metrics: CallMetrics) -> ResponseBody {
@@ -74,11 +74,16 @@ pub fn serve(call: StreamCall, requests: Requests, metrics: CallMetrics) -> Resp
     );
     let responses = call.services.throttle().pool(Resource::ResponseMemory);
     let conversion_memory = is_converted.then(|| responses.empty_permit(call.remote));
+    if is_converted {
+        let bytes_max = responses.amount_max() / CONVERSION_FACTOR;
+        hub_stream.limit_responses(usize::try_from(bytes_max).unwrap_or(usize::MAX));
+    }
 
     let body = WatchBody {
         conversion_memory,
         hub_stream,
         unsent_event_bytes: 0,
+        pending_event_bytes: 0,
         catch_up: None,
         progress_tracker,
         interrupted: call.interrupted(),
@@ -102,6 +107,8 @@ struct WatchBody {
     /// What remains of the events of the previous frame's last response. `hub_stream` keeps them.
     /// They are sent next, in their own frames, to avoid a copy.
     unsent_event_bytes: usize,
+    /// The events of that response that the hub has yet to read from the store.
+    pending_event_bytes: usize,
     /// This stream's place in its connection's catch-up queue, while it sends a history that takes
     /// several responses.
     catch_up: Option<Box<Turn>>,
@@ -318,30 +325,51 @@ impl WatchBody {
         let member = MemberId(header.member_id);
         let term = Term(header.raft_term);
         let length = output.encoded_len(cluster, member, term);
-        let is_shared = output.events.len() >= SHARED_EVENTS_BYTES_MIN;
-        buffer.reserve(PREFIX_BYTES + length - if is_shared { output.events.len() } else { 0 });
+        let is_shared = output.events.len() >= SHARED_EVENTS_BYTES_MIN || output.pending_bytes > 0;
+        buffer.reserve(PREFIX_BYTES + length - if is_shared { output.event_bytes() } else { 0 });
         frame::put_prefix(length, buffer);
         output.encode_head(cluster, member, term, buffer);
         if is_shared {
-            self.unsent_event_bytes = output.events.len();
-            self.hub_stream.start_sending(output.events);
+            self.start_sending(output);
         } else {
             buffer.extend_from_slice(&output.events);
         }
         self.metrics.sent(1, length);
     }
 
-    /// The next piece of a response's events. If the hub has dropped them, the error resets the
-    /// stream, because trailers cannot follow half a message. clientv3 resumes after a reset.
-    fn next_piece(&mut self) -> Result<Frame<Bytes>, Status> {
+    fn start_sending(&mut self, output: WatchOutput) {
+        self.unsent_event_bytes = output.events.len();
+        self.pending_event_bytes = output.pending_bytes;
+        self.hub_stream.start_sending(output.events);
+    }
+
+    /// Polls for the next piece of the events of a response that has been begun.
+    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Result<Frame<Bytes>, Status>> {
+        if self.unsent_event_bytes == 0 {
+            // A large response can take minutes, which a shutdown must not wait for.
+            if let Poll::Ready(error) = self.interrupted.poll_unpin(context) {
+                return Poll::Ready(Err(self.reset(error.into())));
+            }
+            if let Some(output) = ready!(self.hub_stream.poll_next(context)) {
+                METRICS.watch_events.inc_by(output.event_count() as u64);
+                self.start_sending(output);
+            }
+        }
         let Some(piece) = self.hub_stream.next_piece() else {
-            self.unsent_event_bytes = 0;
-            self.state = StreamState::Closed;
-            self.metrics.end(Code::Unavailable);
-            return Err(Status::unavailable(EVICTED));
+            return Poll::Ready(Err(self.reset(Status::unavailable(EVICTED))));
         };
         self.unsent_event_bytes -= piece.len();
-        Ok(Frame::data(piece))
+        Poll::Ready(Ok(Frame::data(piece)))
+    }
+
+    /// Gives up in the middle of a response. The error resets the stream, because trailers cannot
+    /// follow half a message. clientv3 resumes after a reset.
+    fn reset(&mut self, status: Status) -> Status {
+        self.unsent_event_bytes = 0;
+        self.pending_event_bytes = 0;
+        self.state = StreamState::Closed;
+        self.metrics.end(status.code());
+        status
     }
 }
 
@@ -354,8 +382,8 @@ impl HttpBody for WatchBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
-        if this.unsent_event_bytes > 0 {
-            return Poll::Ready(Some(this.next_piece()));
+        if this.unsent_event_bytes + this.pending_event_bytes > 0 {
+            return this.poll_piece(context).map(Some);
         }
         this.reserve_conversion(0);
 
@@ -375,7 +403,7 @@ impl HttpBody for WatchBody {
         let started = Instant::now();
         while matches!(this.state, StreamState::Open) && !is_full {
             match this.poll_output(context) {
-                Poll::Ready(Some(output)) if !this.reserve_conversion(output.events.len()) => {
+                Poll::Ready(Some(output)) if !this.reserve_conversion(output.event_bytes()) => {
                     let error = this
                         .call
                         .services

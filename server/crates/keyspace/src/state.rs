@@ -354,9 +354,7 @@ impl<'a> Batch<'a> {
     /// [`EngineError`] if the write fails. The member must stop.
     pub fn commit(mut self) -> Result<WrittenBatch<'a>, EngineError> {
         let started = Instant::now();
-        self.applier
-            .load_omitted_events(|range| self.state.hub.is_watched(range))?;
-        let committed = self.applier.commit()?;
+        let committed = self.applier.commit_and_pin()?;
         METRICS
             .engine_commit
             .observe(started.elapsed().as_secs_f64());

@@ -12,8 +12,8 @@ use metastore_revision_model::{
     KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, Revision, RevisionRecord, prefix_end,
 };
 use metastore_store::engine::{
-    Direction, Engine, EngineError, EngineSize, LatestVisitor, ReadView, RevisionVisitor, Row,
-    RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
+    BoxedView, Direction, Engine, EngineError, EngineSize, LatestVisitor, ReadView,
+    RevisionVisitor, Row, RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
 };
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
@@ -214,14 +214,16 @@ impl RocksDbEngine {
         &self,
         family: &str,
         keys: &[impl AsRef<[u8]>],
+        options: &ReadOptions,
         decode: impl Fn(&[u8]) -> Result<T, RecordError>,
     ) -> Result<Vec<Option<T>>, EngineError> {
         let sorted = keys.is_sorted_by_key(|key| key.as_ref());
         self.db
-            .batched_multi_get_cf(
+            .batched_multi_get_cf_opt(
                 self.family(family),
                 keys.iter().map(|key| key.as_ref()),
                 sorted,
+                options,
             )
             .into_iter()
             .map(|result| match result {
@@ -230,6 +232,18 @@ impl RocksDbEngine {
                 Err(error) => Err(self.map_error("reading")(error)),
             })
             .collect()
+    }
+
+    fn multi_get_history(
+        &self,
+        revisions: &[Revision],
+        options: &ReadOptions,
+    ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
+        let keys: Vec<_> = revisions
+            .iter()
+            .map(|revision| revision_key(*revision))
+            .collect();
+        self.multi_get(REVISIONS, &keys, options, decode_revision)
     }
 
     /// Visits the rows of a column family in `lower..upper`. Returns false if the scan aborted at
@@ -534,7 +548,9 @@ impl Engine for RocksDbEngine {
         keys: &[Bytes],
         parts: RowParts,
     ) -> Result<Vec<Option<LatestRow>>, EngineError> {
-        self.multi_get(LATEST, keys, |stored| decode_latest(stored, parts))
+        self.multi_get(LATEST, keys, &ReadOptions::default(), |stored| {
+            decode_latest(stored, parts)
+        })
     }
 
     fn scan_latest(
@@ -577,11 +593,7 @@ impl Engine for RocksDbEngine {
         &self,
         revisions: &[Revision],
     ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
-        let keys: Vec<_> = revisions
-            .iter()
-            .map(|revision| revision_key(*revision))
-            .collect();
-        self.multi_get(REVISIONS, &keys, decode_revision)
+        self.multi_get_history(revisions, &ReadOptions::default())
     }
 
     fn scan_revisions(
@@ -688,7 +700,11 @@ impl Engine for RocksDbEngine {
     }
 
     fn with_view(&self, read: &mut ViewVisitor<'_>) -> Result<(), EngineError> {
-        read(&RocksDbView {
+        read(&*self.history_view())
+    }
+
+    fn history_view(&self) -> BoxedView<'_> {
+        Box::new(RocksDbView {
             engine: self,
             snapshot: self.db.snapshot(),
         })
@@ -786,6 +802,15 @@ impl ReadView for RocksDbView<'_> {
     ) -> Result<(), EngineError> {
         let mode = ScanMode::Snapshot(&self.snapshot);
         self.engine.scan_history(mode, from, to, visit)
+    }
+
+    fn multi_get_revisions(
+        &self,
+        revisions: &[Revision],
+    ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
+        let mut options = ReadOptions::default();
+        options.set_snapshot(&self.snapshot);
+        self.engine.multi_get_history(revisions, &options)
     }
 
     fn scan_rows(

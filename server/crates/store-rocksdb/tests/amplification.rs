@@ -5,7 +5,7 @@
 mod store;
 
 use std::cell::RefCell;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Deref};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,8 +24,8 @@ use metastore_proto::{LeaseId, Term};
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 use metastore_store::ReadBudget;
 use metastore_store::engine::{
-    Direction, Engine, EngineError, EngineSize, LatestVisitor, ReadView, RevisionVisitor, Row,
-    RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
+    BoxedView, Direction, Engine, EngineError, EngineSize, LatestVisitor, ReadView,
+    RevisionVisitor, Row, RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
 };
 use metastore_store::export::scan_history;
 use metastore_store::{MemoryEngine, SharedEngine};
@@ -139,6 +139,13 @@ impl Engine for CountingEngine {
         self.inner.seek_rows(table, keys)
     }
 
+    fn history_view(&self) -> BoxedView<'_> {
+        Box::new(CountingView {
+            engine: self,
+            inner: self.inner.history_view(),
+        })
+    }
+
     fn with_view(&self, read: &mut ViewVisitor<'_>) -> Result<()> {
         self.inner.with_view(&mut |inner| {
             read(&CountingView {
@@ -174,12 +181,12 @@ impl Engine for CountingEngine {
 }
 
 /// Counts the records that a view of a [`CountingEngine`] returns.
-struct CountingView<'a> {
+struct CountingView<'a, V> {
     engine: &'a CountingEngine,
-    inner: &'a dyn ReadView,
+    inner: V,
 }
 
-impl ReadView for CountingView<'_> {
+impl<V: Deref<Target: ReadView>> ReadView for CountingView<'_, V> {
     fn scan_revisions_in(
         &self,
         from: Revision,

@@ -30,6 +30,7 @@ use crate::key_counts::{BlockChanges, KeyCounts, SPLIT_KEYS, count_keys, scan_bl
 use crate::lease_rows::{self, LEASE_BYTES, LeaseRecord};
 use crate::metadata_cache::{Metadata, MetadataCache};
 use crate::overlay::{ChangedKey, Overlay};
+use crate::pinned::PinnedRevision;
 use crate::range;
 use crate::response::{
     CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, RevokedKeys,
@@ -343,45 +344,32 @@ impl Applier {
             .collect()
     }
 
-    /// Spilled deletions are [omitted](RevisionEvents::omitted) from the events in memory. Loads
-    /// those events for watched ranges, using about 250 bytes of memory per event. Call this
-    /// before the commit, after which a compaction could remove the events.
-    ///
-    /// # Errors
-    /// [`EngineError`] if the engine fails. The member must stop.
-    pub fn load_omitted_events(
-        &mut self,
-        is_watched: impl Fn(&KeyRange) -> bool,
-    ) -> Result<(), EngineError> {
-        for RevisionEvents {
-            revision: main,
-            events,
-            omitted,
-        } in &mut self.events
-        {
-            if omitted.take_if(|range| is_watched(range)).is_none() {
-                continue;
-            }
-            spill::scan(
-                &*self.shared.engine,
-                *main - 1,
-                *main,
-                |key, revision, previous| {
-                    events.push(StoredEvent::deletion(&key, revision, previous)?);
-                    Ok(())
-                },
-            )?;
-            events.sort_unstable_by_key(|event| event.revision);
-        }
-        Ok(())
-    }
-
     /// Writes everything since the last commit as one batch, then publishes it to readers.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
     pub fn commit(&mut self) -> Result<Committed, EngineError> {
         let changes = self.write()?;
+        self.publish(changes)
+    }
+
+    /// Like [`commit`](Self::commit), and [pins](RevisionEvents::pinned) the revisions that may be
+    /// too large to send to watchers from memory.
+    ///
+    /// # Errors
+    /// [`EngineError`] if the engine fails. The member must stop.
+    pub fn commit_and_pin(&mut self) -> Result<Committed, EngineError> {
+        let changes = self.write()?;
+
+        // Pin before publishing. This batch may also hold a compaction, whose garbage can be
+        // collected from then on.
+        let mut first = None;
+        for events in &mut self.events {
+            if events.events.len() > 1 || events.omitted.is_some() {
+                let pin = || PinnedRevision::new(self.shared.engine.clone(), events.revision);
+                events.pinned = Some(first.get_or_insert_with(pin).with_revision(events.revision));
+            }
+        }
         self.publish(changes)
     }
 
@@ -598,6 +586,7 @@ impl Applier {
                 revision,
                 events: write.events,
                 omitted,
+                pinned: None,
             });
         }
         revision

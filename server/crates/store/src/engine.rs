@@ -197,6 +197,9 @@ pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 /// Receives a [`ReadView`].
 pub type ViewVisitor<'a> = dyn FnMut(&dyn ReadView) -> Result<(), EngineError> + 'a;
 
+/// A [`ReadView`] that can be kept, and shared between threads.
+pub type BoxedView<'a> = Box<dyn ReadView + Send + Sync + 'a>;
+
 /// Returns `Break` if `is_done`, which ends a scan, and `Continue` otherwise.
 #[inline]
 pub const fn break_if(is_done: bool) -> ControlFlow<()> {
@@ -252,6 +255,22 @@ pub trait ReadView {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError>;
+
+    /// Reads several records, in the order of `revisions`. The default scans for each of them.
+    fn multi_get_revisions(
+        &self,
+        revisions: &[Revision],
+    ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
+        let get = |revision: &Revision| {
+            let mut found = None;
+            self.scan_revisions_in(*revision, *revision, &mut |_, tombstone, record| {
+                found = Some((tombstone, record));
+                ControlFlow::Break(())
+            })?;
+            Ok(found)
+        };
+        revisions.iter().map(get).collect()
+    }
 
     /// Visits the rows of an auxiliary table with this key prefix, ascending. A view may omit the
     /// history index.
@@ -364,11 +383,9 @@ pub trait Engine: Send + Sync + 'static {
     /// rows that they delete are retained until `read` returns.
     fn with_view(&self, read: &mut ViewVisitor<'_>) -> Result<(), EngineError>;
 
-    /// Like [`Engine::with_view`], but the view may omit all auxiliary tables except
+    /// Opens a view like that of [`Engine::with_view`], which may omit all auxiliary tables except
     /// [`Table::Meta`]. That is cheaper for an engine that has to copy them.
-    fn with_history_view(&self, read: &mut ViewVisitor<'_>) -> Result<(), EngineError> {
-        self.with_view(read)
-    }
+    fn history_view(&self) -> BoxedView<'_>;
 
     /// Applies a batch atomically. It need not be durable when this returns.
     fn write(&self, batch: WriteBatch) -> Result<(), EngineError>;

@@ -43,6 +43,7 @@ mod metadata_cache;
 mod mirror;
 mod open;
 mod overlay;
+mod pinned;
 mod range;
 mod reader;
 #[cfg(feature = "reference-model")]
@@ -67,6 +68,7 @@ pub use lease_rows::LeaseRecord;
 pub use memory_engine::MemoryEngine;
 pub use mirror::MirrorError;
 pub use open::open;
+pub use pinned::{EventPage, PinnedRevision, Selection};
 pub use reader::{EventScan, HashKv, RangeChunk, RangeCursor, ReadError, Reader, StoreSize};
 pub use response::{
     CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, RevokedKeys,

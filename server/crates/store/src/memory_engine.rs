@@ -10,8 +10,8 @@ use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 use parking_lot::RwLock;
 
 use crate::engine::{
-    Direction, Engine, EngineError, EngineSize, LatestVisitor, ReadView, RevisionVisitor, Row,
-    RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
+    BoxedView, Direction, Engine, EngineError, EngineSize, LatestVisitor, ReadView,
+    RevisionVisitor, Row, RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
 };
 use crate::memory_rows::{Rows, record_bytes};
 use crate::snapshot_file;
@@ -97,14 +97,15 @@ impl MemoryEngine {
         let mut rows = self.rows.write();
         rows.last_view += 1;
         let sequence = rows.last_view;
-        rows.views.insert(sequence);
+        let newest = rows
+            .revisions
+            .last_key_value()
+            .map_or(Revision::NONE, |(newest, _)| *newest);
+        rows.views.insert(sequence, newest);
         MemoryView {
             engine: self,
             sequence,
-            newest: rows
-                .revisions
-                .last_key_value()
-                .map_or(Revision::NONE, |(newest, _)| *newest),
+            newest,
             // The history index is too large to clone under the lock. Loading a snapshot rebuilds
             // it.
             tables: Table::ALL.map(|table| {
@@ -326,8 +327,8 @@ impl Engine for MemoryEngine {
         read(&self.view(|_| true))
     }
 
-    fn with_history_view(&self, read: &mut ViewVisitor<'_>) -> Result<(), EngineError> {
-        read(&self.view(|table| table == Table::Meta))
+    fn history_view(&self) -> BoxedView<'_> {
+        Box::new(self.view(|table| table == Table::Meta))
     }
 
     fn checkpoint(
@@ -398,7 +399,11 @@ impl Drop for MemoryView<'_> {
         {
             let mut rows = self.engine.rows.write();
             rows.views.remove(&self.sequence);
-            let oldest_view = rows.views.first().copied().unwrap_or(u64::MAX);
+            let oldest_view = rows.views.keys().next().copied().unwrap_or(u64::MAX);
+            if oldest_view < self.sequence {
+                // That view still needs every deferred record.
+                return;
+            }
             let Rows {
                 deferred_deletes,
                 revisions,

@@ -1,6 +1,6 @@
 //! The tables of the in-memory engine.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -16,8 +16,9 @@ pub(crate) struct Rows {
     pub latest: BTreeMap<Bytes, LatestRow>,
     pub revisions: BTreeMap<Revision, (bool, RevisionRecord)>,
     pub tables: [BTreeMap<Bytes, Bytes>; Table::ALL.len()],
-    /// The sequence numbers of the open views (point-in-time readers).
-    pub views: BTreeSet<u64>,
+    /// The sequence numbers of the open views (point-in-time readers), each with the newest record
+    /// that it sees.
+    pub views: BTreeMap<u64, Revision>,
     /// The sequence number of the most recent view.
     pub last_view: u64,
     /// Records deleted while views were open, each with the sequence number of the newest view at
@@ -66,7 +67,7 @@ impl Rows {
     }
 
     pub fn delete_revision(&mut self, revision: Revision) -> Option<RevisionRecord> {
-        if !self.views.is_empty() {
+        if self.views.values().rev().any(|newest| *newest >= revision) {
             if self.revisions.contains_key(&revision) {
                 let last_view = self.last_view;
                 self.deferred_deletes.entry(revision).or_insert(last_view);

@@ -20,11 +20,12 @@ use crate::applier::{branch, header};
 use crate::budget::{ReadBudget, SHORT_ROWS};
 use crate::compaction;
 use crate::counters::StoreCounterValues;
-use crate::encoding::{self, KeyValueRef};
+use crate::encoding;
 use crate::engine::{EngineError, ReadView, SharedEngine, Table};
 use crate::export::StoreRevisions;
 use crate::hash;
 use crate::lease_rows::{self, LeaseRecord};
+use crate::pinned::PinnedRevision;
 use crate::range;
 use crate::response::{RevisionEvents, StoredEvent};
 use crate::shared::Shared;
@@ -38,8 +39,7 @@ const CHANGES_PER_KEY: usize = 16;
 const TRY_LEASE_KEYS_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of attempts for a read that races with compactions, which is rare.
 const ATTEMPTS_MAX: usize = 100;
-/// One multi-get loads the previous values of up to this many events, or more to complete a
-/// revision.
+/// One multi-get loads the previous values of up to this many events.
 const PREVIOUS_GROUP_EVENTS_MAX: usize = 16;
 
 /// Why a read failed.
@@ -106,6 +106,9 @@ pub struct EventScan {
     pub batches: Vec<RevisionEvents>,
     /// The first revision that the scan did not cover.
     pub next: i64,
+    /// Whether the scan stopped because revision `next` is too large. Read that revision with
+    /// [`Reader::pin_revision`].
+    pub is_next_large: bool,
 }
 
 /// The result of HashKV.
@@ -399,6 +402,23 @@ impl Reader {
         key_filter: &dyn Fn(&[u8]) -> bool,
         with_previous: bool,
     ) -> Result<EventScan, ReadError> {
+        self.events_until_large(from, to, max_bytes, usize::MAX, key_filter, with_previous)
+    }
+
+    /// Like [`Reader::events`], but stops before a revision that has several matching events, if
+    /// they or their previous values take more than `revision_bytes_max` of memory.
+    ///
+    /// # Errors
+    /// As for [`Reader::events`].
+    pub fn events_until_large(
+        &self,
+        from: i64,
+        to: i64,
+        max_bytes: usize,
+        revision_bytes_max: usize,
+        key_filter: &dyn Fn(&[u8]) -> bool,
+        with_previous: bool,
+    ) -> Result<EventScan, ReadError> {
         let from = from.max(0);
         let to = to.min(self.revision());
 
@@ -412,12 +432,12 @@ impl Reader {
         check_not_compacted()?;
         if from > to {
             return Ok(EventScan {
-                batches: Vec::new(),
                 next: from,
+                ..EventScan::default()
             });
         }
 
-        let mut collector = EventCollector::new(max_bytes, from);
+        let mut collector = EventCollector::new(max_bytes, revision_bytes_max, from);
         let mut result = Ok(ControlFlow::Continue(()));
         let first = Revision::new(from, 0);
         let last = Revision::new(to, i64::MAX);
@@ -431,10 +451,28 @@ impl Reader {
 
         let mut scan = collector.finish(to);
         hide_superseded(&mut scan, self.compact_revision());
-        self.resolve_previous_up_to(&mut scan, max_bytes, with_previous)?;
+        self.resolve_previous_up_to(&mut scan, max_bytes, revision_bytes_max, with_previous)?;
         // Check again: a concurrent compaction may have removed records from the scan.
         check_not_compacted()?;
         Ok(scan)
+    }
+
+    /// Keeps the events of a committed revision readable, whatever is compacted later.
+    ///
+    /// # Errors
+    /// [`EtcdError::Compacted`] if the revision is below the compact revision, or
+    /// [`ReadError::Engine`].
+    pub fn pin_revision(&self, revision: i64) -> Result<PinnedRevision, ReadError> {
+        let mut pinned = PinnedRevision::new(self.engine(), revision);
+        // Check after pinning: garbage is only collected up to the published compact revision.
+        let compact_revision = self.compact_revision();
+        if revision < compact_revision {
+            return Err(EtcdError::Compacted.into());
+        }
+        if revision == compact_revision {
+            pinned.hide_compacted()?;
+        }
+        Ok(pinned)
     }
 
     /// The key-value pair at [`StoredEvent::previous`], or `None` if it has been compacted.
@@ -527,16 +565,8 @@ impl Reader {
     }
 
     /// Calls `read` with a consistent view of the history.
-    fn read_history<T, E: From<EngineError>>(
-        &self,
-        mut read: impl FnMut(&dyn ReadView) -> Result<T, E>,
-    ) -> Result<T, E> {
-        let mut result = None;
-        self.shared.engine.with_history_view(&mut |view| {
-            result = Some(read(view));
-            Ok(())
-        })?;
-        result.expect("an engine that opens a view passes it to the visitor")
+    fn read_history<T>(&self, read: impl FnOnce(&dyn ReadView) -> T) -> T {
+        read(&*self.shared.engine.history_view())
     }
 
     /// The latest revisions that a view contains and that readers can see.
@@ -871,83 +901,89 @@ impl Reader {
 
     /// Resolves previous values in groups of whole revisions, and truncates the scan after the
     /// group that reaches `max_bytes`. The sizes of the values are unknown in advance, so the
-    /// groups start small and double.
+    /// groups start small and double. A revision with several events is a group of its own.
     fn resolve_previous_up_to(
         &self,
         scan: &mut EventScan,
         max_bytes: usize,
+        revision_bytes_max: usize,
         with_pairs: bool,
     ) -> Result<(), EngineError> {
-        let mut end = 0;
+        let mut start = 0;
         let mut bytes = 0;
         let mut group_events = 1;
-        while end < scan.batches.len() {
-            if end > 0 && bytes >= max_bytes {
-                scan.next = scan.batches[end].revision;
-                scan.batches.truncate(end);
+        while start < scan.batches.len() {
+            if start > 0 && bytes >= max_bytes {
+                scan.truncate(start, false);
                 break;
             }
-            let start = end;
-            let mut events = 0;
-            while end < scan.batches.len() && events < group_events {
-                events += scan.batches[end].events.len();
-                end += 1;
-            }
-            bytes += self.resolve_previous(&mut scan.batches[start..end], with_pairs)?;
+            let rest = &mut scan.batches[start..];
+            let candidates = rest.iter().take(group_events);
+            let (revisions, bytes_max) =
+                match candidates.take_while(|it| it.events.len() <= 1).count() {
+                    0 => (1, revision_bytes_max),
+                    revisions => (revisions, usize::MAX),
+                };
+            let group = &mut rest[..revisions];
+            let Some(loaded) = self.resolve_previous(group, bytes_max, with_pairs)? else {
+                scan.truncate(start, true);
+                break;
+            };
+            bytes += loaded;
+            start += revisions;
             group_events = PREVIOUS_GROUP_EVENTS_MAX.min(2 * group_events);
         }
         Ok(())
     }
 
     /// Resolves [`StoredEvent::previous`] to what a watcher should see: the key's state one main
-    /// revision earlier, if that is still readable. Returns the bytes loaded.
+    /// revision earlier, if that is still readable. Returns the bytes loaded, or `None` as soon as
+    /// they exceed `bytes_max`.
     fn resolve_previous(
         &self,
         batches: &mut [RevisionEvents],
+        bytes_max: usize,
         with_pairs: bool,
-    ) -> Result<usize, EngineError> {
+    ) -> Result<Option<usize>, EngineError> {
+        let engine = &self.shared.engine;
         let compact_revision = self.compact_revision();
         let mut to_load: Vec<&mut StoredEvent> = Vec::new();
         for event in batches.iter_mut().flat_map(|batch| &mut batch.events) {
-            let main = event.revision.main;
             // etcd reads at `main` - 1. If that revision is compacted, it omits `prev_kv`, even if
             // the record exists.
-            if event.created || main - 1 < compact_revision {
+            if event.revision.main - 1 < compact_revision {
                 event.previous = Revision::NONE;
             }
-
-            // A transaction can change a key twice. The record from before the transaction may be a
-            // tombstone.
-            let changed_twice = event.previous.main == main;
-            while event.previous.main == main {
-                event.previous = match self.shared.engine.get_revision(event.previous)? {
-                    Some((_, record)) => record.previous,
-                    None => Revision::NONE,
-                };
-            }
+            let changed_twice = event.resolve_previous(|at| engine.get_revision(at))?;
             if !event.previous.is_none() && (with_pairs || changed_twice) {
                 to_load.push(event);
             }
         }
 
-        if to_load.is_empty() {
-            return Ok(0);
-        }
-        let revisions: Vec<Revision> = to_load.iter().map(|event| event.previous).collect();
-        let records = self.shared.engine.multi_get_revisions(&revisions)?;
-        let bytes = records
-            .iter()
-            .flatten()
-            .map(|(_, record)| record.key_value.0.len())
-            .sum();
-
-        for (event, record) in to_load.into_iter().zip(records) {
-            match record {
-                Some((false, record)) => event.previous_key_value = Some(record.key_value),
-                Some((true, _)) | None => event.previous = Revision::NONE,
+        let mut bytes = 0;
+        for group in to_load.chunks_mut(PREVIOUS_GROUP_EVENTS_MAX) {
+            let revisions: Vec<Revision> = group.iter().map(|event| event.previous).collect();
+            for (event, record) in group
+                .iter_mut()
+                .zip(engine.multi_get_revisions(&revisions)?)
+            {
+                bytes += record.as_ref().map_or(0, |(_, it)| it.key_value.0.len());
+                event.set_previous(record);
+            }
+            if bytes > bytes_max {
+                return Ok(None);
             }
         }
-        Ok(bytes)
+        Ok(Some(bytes))
+    }
+}
+
+impl EventScan {
+    /// Ends the scan before the batch at `index`.
+    fn truncate(&mut self, index: usize, is_large: bool) {
+        self.next = self.batches[index].revision;
+        self.is_next_large = is_large;
+        self.batches.truncate(index);
     }
 }
 
@@ -1105,18 +1141,25 @@ struct EventCollector {
     max_bytes: usize,
     /// The revision of the last record.
     current: i64,
-    /// The first revision not covered, once `max_bytes` is reached.
+    /// The memory of that revision's events.
+    revision_bytes: usize,
+    revision_bytes_max: usize,
+    /// The first revision not covered, once a limit is reached.
     stopped_at: Option<i64>,
+    is_next_large: bool,
 }
 
 impl EventCollector {
-    fn new(max_bytes: usize, from: i64) -> Self {
+    fn new(max_bytes: usize, revision_bytes_max: usize, from: i64) -> Self {
         Self {
             batches: Vec::new(),
             bytes: 0,
             max_bytes,
             current: from,
+            revision_bytes: 0,
+            revision_bytes_max,
             stopped_at: None,
+            is_next_large: false,
         }
     }
 
@@ -1133,6 +1176,7 @@ impl EventCollector {
                 return Ok(ControlFlow::Break(()));
             }
             self.current = revision.main;
+            self.revision_bytes = 0;
         }
 
         let fields = encoding::fields(&record.key_value)?;
@@ -1141,34 +1185,24 @@ impl EventCollector {
         }
 
         self.bytes += record.key_value.0.len();
-        let key = record.key_value.0.slice_ref(fields.key);
-        let created = !tombstone && fields.version == 1;
-        let key_value = if tombstone {
-            KeyValueRef {
-                key: &key,
-                mod_revision: revision.main,
-                ..KeyValueRef::default()
-            }
-            .encode()
-        } else {
-            record.key_value
-        };
-        let event = StoredEvent {
-            key,
-            revision,
-            tombstone,
-            created,
-            key_value,
-            previous: record.previous,
-            previous_key_value: None,
-        };
+        let event = StoredEvent::from_record(revision, tombstone, &record, &fields)?;
+        self.revision_bytes += event.memory_bytes();
 
         match self.batches.last_mut() {
-            Some(batch) if batch.revision == revision.main => batch.events.push(event),
+            Some(batch) if batch.revision == revision.main => {
+                if self.revision_bytes > self.revision_bytes_max {
+                    self.batches.pop();
+                    self.stopped_at = Some(revision.main);
+                    self.is_next_large = true;
+                    return Ok(ControlFlow::Break(()));
+                }
+                batch.events.push(event);
+            }
             _ => self.batches.push(RevisionEvents {
                 revision: revision.main,
                 events: vec![event],
                 omitted: None,
+                pinned: None,
             }),
         }
         Ok(ControlFlow::Continue(()))
@@ -1178,6 +1212,7 @@ impl EventCollector {
         EventScan {
             batches: self.batches,
             next: self.stopped_at.unwrap_or(to + 1),
+            is_next_large: self.is_next_large,
         }
     }
 }

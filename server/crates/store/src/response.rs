@@ -7,9 +7,14 @@ use metastore_proto::etcdserverpb::{
     LeaseRevokeResponse, PutResponse, TxnResponse,
 };
 use metastore_proto::{EncodedKeyValue, LeaseId};
-use metastore_revision_model::{KeyRange, RecordError, Revision};
+use metastore_revision_model::{KeyRange, RecordError, Revision, RevisionRecord};
 
 use crate::encoding::{self, KeyValueRef};
+use crate::engine::EngineError;
+use crate::pinned::PinnedRevision;
+
+/// An event's memory overhead on top of its bytes.
+const EVENT_OVERHEAD_BYTES: usize = 160;
 
 /// The result of a command. A failed command changes nothing, and fails with the same error on
 /// every member.
@@ -72,8 +77,11 @@ pub struct RevisionEvents {
     /// Its changes, in the order of their sub-revisions. Can be empty only if `omitted` is set.
     pub events: Vec<StoredEvent>,
     /// Set if `events` is incomplete, because a deletion had too many events to hold in memory.
-    /// The missing events have keys in this range. Read them with [`crate::Reader::events`].
+    /// The missing events have keys in this range. Read them from `pinned`, or else with
+    /// [`crate::Reader::events`].
     pub omitted: Option<Box<KeyRange>>,
+    /// Set by [`crate::Applier::commit_and_pin`] if the revision has several changes.
+    pub pinned: Option<PinnedRevision>,
 }
 
 /// One change of one key, as watchers see it.
@@ -99,6 +107,64 @@ pub struct StoredEvent {
 }
 
 impl StoredEvent {
+    /// The memory that the event keeps alive.
+    pub fn memory_bytes(&self) -> usize {
+        EVENT_OVERHEAD_BYTES + self.key.len() + self.pair_bytes()
+    }
+
+    /// The size of its key-value pairs.
+    pub(crate) fn pair_bytes(&self) -> usize {
+        let previous = self.previous_key_value.as_ref();
+        self.key_value.0.len() + previous.map_or(0, |pair| pair.0.len())
+    }
+
+    /// The event of a stored record with these `fields`. Its `previous` is the record's link, until
+    /// [`Self::resolve_previous`] is called.
+    pub(crate) fn from_record(
+        revision: Revision,
+        tombstone: bool,
+        record: &RevisionRecord,
+        fields: &KeyValueRef<'_>,
+    ) -> Result<Self, RecordError> {
+        if tombstone {
+            return Self::deletion(fields.key, revision, record.previous);
+        }
+        Ok(Self {
+            key: record.key_value.0.slice_ref(fields.key),
+            revision,
+            tombstone,
+            created: fields.version == 1,
+            key_value: record.key_value.clone(),
+            previous: record.previous,
+            previous_key_value: None,
+        })
+    }
+
+    /// Makes `previous` point before the event's transaction, which can have changed the key twice.
+    /// Returns whether it has. The record at `previous` may then be a tombstone.
+    pub(crate) fn resolve_previous(
+        &mut self,
+        get: impl Fn(Revision) -> Result<Option<(bool, RevisionRecord)>, EngineError>,
+    ) -> Result<bool, EngineError> {
+        if self.created {
+            self.previous = Revision::NONE;
+        }
+        let changed_twice = self.previous.main == self.revision.main;
+        while self.previous.main == self.revision.main {
+            let record = get(self.previous)?;
+            self.previous = record.map_or(Revision::NONE, |(_, record)| record.previous);
+        }
+        Ok(changed_twice)
+    }
+
+    /// Stores the result of reading the record at `previous`.
+    pub(crate) fn set_previous(&mut self, record: Option<(bool, RevisionRecord)>) {
+        match record {
+            Some((false, record)) => self.previous_key_value = Some(record.key_value),
+            Some((true, _)) | None => self.previous = Revision::NONE,
+        }
+    }
+
     pub(crate) fn deletion(
         key: &[u8],
         revision: Revision,

@@ -4,7 +4,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use metastore_store::EngineError;
+use metastore_revision_model::KeyRange;
+use metastore_store::{EngineError, PinnedRevision};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::catch_up_queue::WatcherKey;
@@ -13,8 +14,10 @@ use crate::core::{Core, EventEncoder, RESPONSE_REVISIONS_MAX, Watcher, WatcherSt
 use crate::event::{RevisionEvents, memory_bytes};
 use crate::history::{History, HistoryError};
 use crate::index::RangeIndex;
+use crate::large::LargeWork;
 use crate::previous::must_load_previous;
 use crate::selector::Selector;
+use crate::survey::Survey;
 
 /// Up to this many revisions from the ring buffer are processed without releasing the `Core` lock.
 /// Otherwise, new changes could arrive during every batch, and the watcher would never become
@@ -46,6 +49,10 @@ struct CatchUpPlan {
     events: usize,
     /// Whether the next revision would exceed `bytes_max`.
     full: bool,
+    /// See [`HubOptions::revision_bytes_max`](crate::HubOptions::revision_bytes_max).
+    revision_bytes_max: usize,
+    /// Set if the turn's first revision is large. The range of its keys may be known too.
+    large: Option<(PinnedRevision, Option<KeyRange>)>,
     source: ChangeSource,
     watchers: Vec<PlanWatcher>,
     groups: Vec<PlanGroup>,
@@ -76,6 +83,15 @@ impl ChangeSource {
     }
 }
 
+/// The outcome of adding a revision to a turn.
+enum Collected {
+    All,
+    /// It must wait for the next turn.
+    NoRoom,
+    /// It must be read from the store while it is sent.
+    TooLarge,
+}
+
 struct PlanWatcher {
     watcher: WatcherKey,
     /// The watcher's sequence number in the catch-up queue.
@@ -95,7 +111,7 @@ struct PlanGroup {
 
 /// Runs one turn for the next queued watcher and those that can share its scan. Returns false if
 /// none is queued.
-pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
+pub(crate) fn step(core: &Mutex<Core>, large: &LargeWork) -> Result<bool, EngineError> {
     let mut core = core.lock();
     let Some(mut plan) = plan(&mut core) else {
         return Ok(false);
@@ -111,6 +127,14 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
             // A snapshot replaced the history in the meantime. Discard the result, even if it is an
             // error.
             requeue(&mut core, &plan);
+            return Ok(true);
+        }
+
+        if let Some((pinned, keys)) = plan.large.take() {
+            reinsert(&mut core, &plan);
+            if let Some(survey) = Survey::start(&mut core, pinned, keys.as_ref()) {
+                large.add_survey(survey);
+            }
             return Ok(true);
         }
 
@@ -170,6 +194,8 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
         bytes: 0,
         events: 0,
         full: false,
+        revision_bytes_max: core.options.large_revision_bytes(),
+        large: None,
         source: ChangeSource::choose(core, from, to),
         watchers: Vec::new(),
         groups: Vec::new(),
@@ -253,6 +279,7 @@ impl CatchUpPlan {
                     self.next,
                     to,
                     bytes_max,
+                    self.revision_bytes_max,
                     &|key| self.index.matches(key),
                     with_previous,
                 )?;
@@ -261,6 +288,9 @@ impl CatchUpPlan {
                     return Err(HistoryError::Compacted);
                 }
                 self.collect_all(scan.batches.iter(), scan.next, compact_revision)?;
+                if scan.is_next_large && !self.full {
+                    self.stop_at_large(scan.next, None)?;
+                }
             }
         }
         Ok(())
@@ -272,45 +302,86 @@ impl CatchUpPlan {
         revisions: impl Iterator<Item = &'a RevisionEvents>,
         next: i64,
         compact_revision: i64,
-    ) -> Result<(), EngineError> {
+    ) -> Result<(), HistoryError> {
         for revision in revisions {
-            if !self.try_collect(revision, compact_revision)? {
-                self.full = true;
-                self.next = revision.revision;
-                return Ok(());
+            match self.try_collect(revision, compact_revision)? {
+                Collected::All => {}
+                Collected::NoRoom => {
+                    self.full = true;
+                    self.next = revision.revision;
+                    return Ok(());
+                }
+                Collected::TooLarge => {
+                    return self.stop_at_large(revision.revision, Some(revision));
+                }
             }
         }
         self.next = next;
         Ok(())
     }
 
-    /// Collects a revision if it fits. The turn's first revision with matching events always fits.
+    /// Ends the turn before a large revision. If the turn begins there, pins the revision, unless
+    /// its `cached` events from the ring have a pin already.
+    fn stop_at_large(
+        &mut self,
+        revision: i64,
+        cached: Option<&RevisionEvents>,
+    ) -> Result<(), HistoryError> {
+        self.full = true;
+        self.next = revision;
+        if revision == self.from {
+            let pinned = match cached.and_then(|it| it.pinned.clone()) {
+                Some(pinned) => pinned,
+                None => self.history.pin_revision(revision)?,
+            };
+            let keys = cached.and_then(|it| it.omitted.as_deref().cloned());
+            self.large = Some((pinned, keys));
+        }
+        Ok(())
+    }
+
+    /// Collects a revision if it fits. The turn's first revision with matching events fits unless
+    /// it is large.
     fn try_collect(
         &mut self,
         revision: &RevisionEvents,
         compact_revision: i64,
-    ) -> Result<bool, EngineError> {
+    ) -> Result<Collected, EngineError> {
+        if let Some(keys) = &revision.omitted {
+            let needs_it = |group: &PlanGroup| {
+                group.next.is_none()
+                    && group.from <= revision.revision
+                    && group.selector.range.overlaps(keys)
+            };
+            if self.groups.iter().any(needs_it) {
+                return Ok(Collected::TooLarge);
+            }
+        }
+
         let bytes_before = self.bytes;
         if bytes_before > 0 && bytes_before + memory_bytes(revision) > self.bytes_max {
-            return Ok(false);
+            return Ok(Collected::NoRoom);
         }
-        self.collect(revision, compact_revision)?;
-        // The estimate excludes previous values that are loaded on demand.
-        if bytes_before > 0 && self.bytes > self.bytes_max {
-            for group in &mut self.groups {
-                group.builder.pop_revision(revision.revision);
-            }
-            self.bytes = bytes_before;
-            return Ok(false);
+        let outcome = match self.collect(revision, compact_revision)? {
+            // The estimate excludes previous values that are loaded on demand.
+            Collected::All if bytes_before > 0 && self.bytes > self.bytes_max => Collected::NoRoom,
+            Collected::All => return Ok(Collected::All),
+            outcome => outcome,
+        };
+        for group in &mut self.groups {
+            group.builder.pop_revision(revision.revision);
         }
-        Ok(true)
+        self.bytes = bytes_before;
+        Ok(outcome)
     }
 
     fn collect(
         &mut self,
         revision: &RevisionEvents,
         compact_revision: i64,
-    ) -> Result<(), EngineError> {
+    ) -> Result<Collected, EngineError> {
+        let mut revision_bytes = 0;
+        let revision_bytes_max = self.revision_bytes_max;
         let Self {
             history,
             groups,
@@ -321,6 +392,9 @@ impl CatchUpPlan {
         } = self;
 
         for event in &revision.events {
+            if revision_bytes > revision_bytes_max {
+                return Ok(Collected::TooLarge);
+            }
             let mut encoder = EventEncoder::new(event, Some(compact_revision));
             let mut failure = None;
             index.for_each_match(&event.key, |group| {
@@ -354,8 +428,9 @@ impl CatchUpPlan {
             if let Some(error) = failure {
                 return Err(error);
             }
+            revision_bytes += encoder.encoded_len();
         }
-        Ok(())
+        Ok(Collected::All)
     }
 }
 
@@ -405,11 +480,7 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
             continue;
         }
 
-        if next > core.dispatched_revision {
-            core.sync(planned.watcher, next);
-        } else {
-            core.enqueue(planned.watcher, next);
-        }
+        core.advance(planned.watcher, next);
     }
 }
 
@@ -453,13 +524,20 @@ fn requeue(core: &mut Core, plan: &CatchUpPlan) {
     }
 }
 
+/// Returns the plan's watchers to their old positions in the queue.
+fn reinsert(core: &mut Core, plan: &CatchUpPlan) {
+    for planned in &plan.watchers {
+        if still_reading(core, planned) {
+            core.reinsert(planned.watcher, planned.next, planned.ticket);
+        }
+    }
+}
+
 /// Whether the watcher is still in the state that the plan left it in.
 fn still_reading(core: &Core, planned: &PlanWatcher) -> bool {
     let expected = WatcherState::Reading {
         next: planned.next,
         ticket: planned.ticket,
     };
-    core.watchers
-        .get(planned.watcher)
-        .is_some_and(|watcher| watcher.state == expected)
+    core.is_in_state(planned.watcher, expected)
 }

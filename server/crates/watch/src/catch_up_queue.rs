@@ -62,6 +62,18 @@ impl CatchUpQueue {
         self.furthest_behind_first = !self.furthest_behind_first;
     }
 
+    /// Removes all watchers whose next revision is `next`, and returns them with their tickets.
+    pub(crate) fn take_all_at(&mut self, next: i64) -> Vec<(WatcherKey, u64)> {
+        let queued = self.by_next_revision.range((next, 0)..(next + 1, 0));
+        let taken: Vec<_> = queued
+            .map(|(_, ticket)| (self.order[ticket], *ticket))
+            .collect();
+        for (_, ticket) in &taken {
+            self.remove(next, *ticket);
+        }
+        taken
+    }
+
     /// Watchers whose next revision is in `from..to`, by revision.
     pub(crate) fn watchers_between(&self, from: i64, to: i64) -> Vec<WatcherKey> {
         self.by_next_revision

@@ -227,10 +227,15 @@ impl UnsentChunks {
         Some(chunk)
     }
 
+    /// Adds encoded events to the total until their last reference is dropped.
+    pub(crate) fn track_events(&self, events: Bytes) -> Bytes {
+        track_bytes(events, &self.total)
+    }
+
     /// Adds a chunk to the total until its last reference is dropped.
     fn track(&self, mut chunk: Chunk) -> Chunk {
         if !chunk.bytes.is_empty() {
-            chunk.bytes = track_bytes(chunk.bytes, &self.total);
+            chunk.bytes = self.track_events(chunk.bytes);
         }
         chunk
     }

@@ -3,7 +3,7 @@
 //! committed changes to the inbox, and the hub dispatches them from there to the synced watchers.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -17,12 +17,13 @@ use slotmap::SlotMap;
 
 use crate::catch_up_queue::{CatchUpQueue, WatcherKey};
 use crate::chunk::{Chunk, ChunkBuilder, SMALL_BYTES_MAX, SharedEvents, UnsentChunks};
-use crate::event::{RevisionEvents, StoredEvent, encode};
+use crate::cursor::Cursor;
+use crate::event::{RevisionEvents, StoredEvent, encode, memory_bytes, omit_events};
 use crate::history::History;
 use crate::inbox::Inbox;
 use crate::index::RangeIndex;
 use crate::options::HubOptions;
-use crate::output::WatchOutput;
+use crate::output::{RESPONSE_FIELDS_BYTES_MAX, WatchOutput};
 use crate::previous::{load_previous, must_load_previous};
 use crate::ring::RevisionRing;
 use crate::selector::Selector;
@@ -56,6 +57,14 @@ const OVER_BUDGET_DIVISOR: usize = 32;
 /// never evicted, because clients that resume could otherwise evict each other forever.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A stream from which nothing was read for this long loses its pinned revisions, which keep disk
+/// space in use. It is much longer than [`STALL_TIMEOUT`], because the client cannot resume if the
+/// revision has been compacted.
+const PIN_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The largest message that gRPC clients accept.
+const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
+
 pub(crate) type StreamId = u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +80,18 @@ pub(crate) enum WatcherState {
     /// Its stream is full (backpressure). Becomes `Queued` once the client reads, with the same
     /// `ticket`.
     Paused { next: i64, ticket: u64 },
+}
+
+impl WatcherState {
+    /// The revision that an unsynced watcher needs next.
+    fn next_revision(self) -> Option<i64> {
+        match self {
+            Self::Synced { .. } => None,
+            Self::Queued { next, .. } | Self::Reading { next, .. } | Self::Paused { next, .. } => {
+                Some(next)
+            }
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -129,6 +150,10 @@ struct StreamState {
     /// Watchers waiting for the queue to drain. May contain stale keys.
     paused_watchers: Vec<WatcherKey>,
     progress_interval: Duration,
+    /// When the next periodic progress notifications are due.
+    progress_due: Duration,
+    /// See [`Stream::limit_responses`](crate::Stream::limit_responses).
+    response_bytes_max: usize,
     has_requested_progress: bool,
     is_batched: bool,
 }
@@ -158,7 +183,9 @@ pub(crate) struct Core {
     /// Watchers with a pending early progress notification, and the revision that it must reach.
     /// May contain stale keys.
     early_progress_pending: Vec<(WatcherKey, i64)>,
-    progress_due: BinaryHeap<Reverse<(Duration, StreamId)>>,
+    progress_due: BTreeSet<(Duration, StreamId)>,
+    /// The open or ended streams that may have large responses queued.
+    pinning_streams: BTreeSet<StreamId>,
     now: Duration,
     prev_kv_watchers: usize,
     synced_count: usize,
@@ -197,7 +224,8 @@ impl Core {
             catch_up: CatchUpQueue::default(),
             progress_requests: Vec::new(),
             early_progress_pending: Vec::new(),
-            progress_due: BinaryHeap::new(),
+            progress_due: BTreeSet::new(),
+            pinning_streams: BTreeSet::new(),
             now: Duration::ZERO,
             prev_kv_watchers: 0,
             synced_count: 0,
@@ -219,8 +247,8 @@ impl Core {
             queue.close(&mut self.wakers);
         }
         let progress_interval = with_jitter(self.options.progress_interval, id);
-        self.progress_due
-            .push(Reverse((self.now + progress_interval, id)));
+        let progress_due = self.now + progress_interval;
+        self.progress_due.insert((progress_due, id));
         self.streams.insert(
             id,
             StreamState {
@@ -230,6 +258,8 @@ impl Core {
                 next_watch_id: 0,
                 paused_watchers: Vec::new(),
                 progress_interval,
+                progress_due,
+                response_bytes_max: MESSAGE_BYTES_MAX,
                 has_requested_progress: false,
                 is_batched,
             },
@@ -242,10 +272,17 @@ impl Core {
         let Some(stream) = self.streams.remove(&id) else {
             return;
         };
+        self.progress_due.remove(&(stream.progress_due, id));
         for key in stream.watchers.into_values() {
             self.remove_watcher(key);
         }
         self.progress_requests.retain(|requested| requested.0 != id);
+    }
+
+    pub(crate) fn limit_responses(&mut self, id: StreamId, bytes_max: usize) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.response_bytes_max = bytes_max.min(MESSAGE_BYTES_MAX);
+        }
     }
 
     /// Responds to a rejected create request.
@@ -453,14 +490,14 @@ impl Core {
     /// Sends the periodic progress notifications that are due.
     pub(crate) fn tick(&mut self, now: Duration) {
         self.now = self.now.max(now);
-        while let Some(Reverse((due, id))) = self.progress_due.peek().copied() {
+        while let Some((due, id)) = self.progress_due.first().copied() {
             if due > now {
                 break;
             }
-            self.progress_due.pop();
-            if let Some(stream) = self.streams.get(&id) {
-                let next = (due + stream.progress_interval).max(now);
-                self.progress_due.push(Reverse((next, id)));
+            self.progress_due.pop_first();
+            if let Some(stream) = self.streams.get_mut(&id) {
+                stream.progress_due = (due + stream.progress_interval).max(now);
+                self.progress_due.insert((stream.progress_due, id));
                 self.send_periodic_progress(id);
             }
         }
@@ -526,8 +563,54 @@ impl Core {
         evicted
     }
 
+    /// Releases the pinned revisions that only stalled streams need, or that nobody needs. Returns
+    /// the number of streams that it has evicted for that.
+    pub(crate) fn release_pins(&mut self, now: Duration) -> usize {
+        let is_stalled = |queue: &StreamQueue| now >= queue.observe(now).1 + PIN_STALL_TIMEOUT;
+
+        let mut evicted = 0;
+        for id in std::mem::take(&mut self.pinning_streams) {
+            let Some(queue) = self.queue_of(id).filter(|it| it.has_large_responses()) else {
+                continue;
+            };
+            if is_stalled(&queue) && queue.evict(&mut self.wakers) {
+                self.remove_stream(id);
+                evicted += 1;
+            } else {
+                self.pinning_streams.insert(id);
+            }
+        }
+
+        if self.ring.has_pins() {
+            let needed = self.watchers.values().filter_map(|watcher| {
+                let next = watcher.state.next_revision()?;
+                (!is_stalled(&self.streams[&watcher.stream].queue)).then_some(next)
+            });
+            let needed_from = needed.min().unwrap_or(i64::MAX);
+            self.ring.release_pins_below(needed_from);
+        }
+        evicted
+    }
+
+    /// The queue of an open or ended stream.
+    fn queue_of(&self, id: StreamId) -> Option<Arc<StreamQueue>> {
+        let open = self.streams.get(&id).map(|stream| &stream.queue);
+        open.or_else(|| self.ended_streams.get(&id)).cloned()
+    }
+
+    /// Ends a stream before its first large response, whose events can no longer be read.
+    pub(crate) fn abandon_large_responses(&mut self, id: StreamId) {
+        if let Some(queue) = self.queue_of(id) {
+            queue.drop_large_responses(&mut self.wakers);
+            self.end_stream(id);
+        }
+    }
+
     pub(crate) fn close(&mut self) {
         self.closed = true;
+        for id in std::mem::take(&mut self.pinning_streams) {
+            self.abandon_large_responses(id);
+        }
         for stream in self.streams.values() {
             stream.queue.close(&mut self.wakers);
         }
@@ -557,6 +640,12 @@ impl Core {
         core.unsync_omitted(&pending);
         while let Some(mut revision) = pending.pop_front() {
             let number = revision.revision;
+            let load_bytes_max = match revision.pinned {
+                Some(_) => {
+                    (core.options.large_revision_bytes()).saturating_sub(memory_bytes(&revision))
+                }
+                None => usize::MAX,
+            };
             let missing = core.missing_previous(&mut revision);
             if !missing.is_empty() {
                 // Finish the earlier revisions, so that other threads see a consistent state.
@@ -571,7 +660,7 @@ impl Core {
                     for waker in wakers {
                         waker.wake();
                     }
-                    load_previous(history.as_ref(), missing)
+                    load_previous(history.as_ref(), missing, load_bytes_max)
                 });
 
                 if core.dispatched_revision >= number {
@@ -581,7 +670,9 @@ impl Core {
                     core.send_requested_progress();
                     return Ok(true);
                 }
-                if load_result.is_err() {
+                if matches!(load_result, Ok(false)) {
+                    omit_events(&mut revision);
+                } else if load_result.is_err() {
                     // Unsync the watchers that need these values. They retry the read when they
                     // catch up, and only their streams end if it fails again.
                     let unread = core.missing_previous(&mut revision);
@@ -600,7 +691,7 @@ impl Core {
             }
 
             bytes += core.collect(&revision)?;
-            core.ring.push(Arc::new(revision));
+            core.ring.push(revision);
             // Check the size again: the inbox's size limit did not include the previous values
             // loaded above.
             if bytes > bytes_max {
@@ -619,9 +710,8 @@ impl Core {
         Ok(made_progress)
     }
 
-    /// The store does not publish the events of a large deletion if no watcher covers the deleted
-    /// range. Unsyncs any watchers created on that range since then, so that they read the
-    /// events from the history.
+    /// The events of a large revision are not published. Unsyncs the watchers of its range, which
+    /// get those events when they catch up.
     fn unsync_omitted(&mut self, revisions: &VecDeque<RevisionEvents>) {
         for omitted_range in revisions
             .iter()
@@ -677,10 +767,7 @@ impl Core {
             if let Some(error) = failure {
                 return Err(error);
             }
-            bytes += encoder
-                .with_previous
-                .or(encoder.without_previous)
-                .map_or(0, |encoded| encoded.len());
+            bytes += encoder.encoded_len();
         }
         Ok(bytes)
     }
@@ -901,6 +988,20 @@ impl Core {
         self.watchers[key].state = WatcherState::Queued { next, ticket };
     }
 
+    /// Syncs or requeues an unsynced watcher that has all its events below `next`.
+    pub(crate) fn advance(&mut self, key: WatcherKey, next: i64) {
+        if next > self.dispatched_revision {
+            self.sync(key, next);
+        } else {
+            self.enqueue(key, next);
+        }
+    }
+
+    /// Whether the watcher still exists, and is in this state.
+    pub(crate) fn is_in_state(&self, key: WatcherKey, state: WatcherState) -> bool {
+        self.watchers.get(key).is_some_and(|it| it.state == state)
+    }
+
     /// Requeues a watcher at its old position, because it has not had its turn yet.
     pub(crate) fn reinsert(&mut self, key: WatcherKey, next: i64, ticket: u64) {
         self.catch_up.reinsert(key, next, ticket);
@@ -991,6 +1092,46 @@ impl Core {
             self.responses_sent += 1;
         }
         accepted
+    }
+
+    /// Sends an unsynced watcher its `event_bytes` of a large revision, and advances it.
+    pub(crate) fn push_large(&mut self, key: WatcherKey, cursor: Cursor, event_bytes: usize) {
+        let revision = cursor.pinned.revision();
+        let watcher = &mut self.watchers[key];
+        let id = watcher.stream;
+        let stream = &self.streams[&id];
+        if self.closed {
+            // No thread is left to read the events.
+            return self.end_stream(id);
+        }
+        if !watcher.fragment && event_bytes + RESPONSE_FIELDS_BYTES_MAX > stream.response_bytes_max
+        {
+            // Any other error would make the client resume, and fail again on every member.
+            return self.cancel_compacted(key, revision + 1);
+        }
+
+        let output = WatchOutput {
+            watch_id: watcher.watch_id,
+            header_revision: revision,
+            pending_bytes: event_bytes,
+            ..WatchOutput::default()
+        };
+        stream
+            .queue
+            .push_large(output, cursor, watcher.fragment, &mut self.wakers);
+        watcher.is_idle = false;
+        watcher.had_events = true;
+        self.responses_sent += 1;
+        self.pinning_streams.insert(id);
+        self.advance(key, revision + 1);
+    }
+
+    /// The current size limit for a chunk of a large response. A stream holds two of them.
+    pub(crate) fn large_chunk_bytes_max(&self) -> usize {
+        let fragment_bytes = self.options.fragment_bytes;
+        (self.options.chunk_bytes_max() / 2)
+            .min(self.history_bytes_max())
+            .min(fragment_bytes.saturating_sub(RESPONSE_FIELDS_BYTES_MAX))
     }
 
     /// The current size limit for a catch-up response.
@@ -1123,6 +1264,14 @@ impl<'a> EventEncoder<'a> {
             without_previous: None,
             with_previous: None,
         }
+    }
+
+    /// The size of the larger encoding so far, or 0 if there is none.
+    pub(crate) fn encoded_len(&self) -> usize {
+        let encoded = self.with_previous.as_ref();
+        encoded
+            .or(self.without_previous.as_ref())
+            .map_or(0, Bytes::len)
     }
 
     pub(crate) fn get(

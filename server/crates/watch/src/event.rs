@@ -2,25 +2,32 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use metastore_proto::{EncodedKeyValue, varint_len};
+use metastore_revision_model::{KeyRange, RangeEnd};
 
 pub use metastore_store::{EventScan, RevisionEvents, StoredEvent};
 
-/// An event's memory overhead on top of its bytes.
-const EVENT_OVERHEAD_BYTES: usize = 160;
-
 /// Memory that the events of a revision keep alive.
 pub(crate) fn memory_bytes(revision: &RevisionEvents) -> usize {
-    revision
-        .events
-        .iter()
-        .map(|event| {
-            let previous = event.previous_key_value.as_ref();
-            EVENT_OVERHEAD_BYTES
-                + event.key.len()
-                + event.key_value.0.len()
-                + previous.map_or(0, |pair| pair.0.len())
-        })
-        .sum()
+    revision.events.iter().map(StoredEvent::memory_bytes).sum()
+}
+
+/// Drops all events of a pinned revision, and records the range of their keys instead. Watchers of
+/// that range then get the events from the pinned view.
+pub(crate) fn omit_events(revision: &mut RevisionEvents) {
+    let events = std::mem::take(&mut revision.events);
+    let keys = events.iter().map(|event| &event.key);
+    let (Some(lowest), Some(highest)) = (keys.clone().min(), keys.max()) else {
+        return;
+    };
+    // Copy the key, because it is a slice of its value.
+    let mut start = Bytes::copy_from_slice(lowest);
+    let mut end = Some(Bytes::from([&highest[..], b"\0"].concat()));
+    if let Some(omitted) = &revision.omitted {
+        start = start.min(omitted.start.clone());
+        end = end.zip(omitted.end_bytes()).map(|(a, b)| a.max(b));
+    }
+    let end = end.map_or(RangeEnd::Open, RangeEnd::Before);
+    revision.omitted = Some(Box::new(KeyRange { start, end }));
 }
 
 /// The protobuf key of `WatchResponse.events`, field 11.
@@ -30,13 +37,26 @@ const KEY_VALUE_FIELD_KEY: u8 = (2 << 3) | 2;
 const PREVIOUS_FIELD_KEY: u8 = (3 << 3) | 2;
 const TYPE_DELETE: u8 = 1;
 
+/// The size of what [`encode`] returns.
+pub(crate) fn encoded_len(event: &StoredEvent, previous: Option<&EncodedKeyValue>) -> usize {
+    field_len(content_len(event, previous))
+}
+
+fn content_len(event: &StoredEvent, previous: Option<&EncodedKeyValue>) -> usize {
+    let type_len = if event.tombstone { 2 } else { 0 };
+    let previous_len = previous.map_or(0, |pair| field_len(pair.0.len()));
+    type_len + field_len(event.key_value.0.len()) + previous_len
+}
+
+fn field_len(content_len: usize) -> usize {
+    1 + varint_len(content_len as u64) + content_len
+}
+
 /// Encodes an event as one entry of `WatchResponse.events`, including tag and length, so that a
 /// response can be built by concatenation.
 pub(crate) fn encode(event: &StoredEvent, previous: Option<&EncodedKeyValue>) -> Bytes {
-    let field_len = |pair: &EncodedKeyValue| 1 + varint_len(pair.0.len() as u64) + pair.0.len();
-    let type_len = if event.tombstone { 2 } else { 0 };
-    let length = type_len + field_len(&event.key_value) + previous.map_or(0, field_len);
-    let mut buffer = BytesMut::with_capacity(1 + varint_len(length as u64) + length);
+    let length = content_len(event, previous);
+    let mut buffer = BytesMut::with_capacity(field_len(length));
     buffer.put_u8(EVENTS_FIELD_KEY);
     put_varint(&mut buffer, length as u64);
     if event.tombstone {

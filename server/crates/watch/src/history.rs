@@ -2,7 +2,7 @@
 
 use metastore_proto::EncodedKeyValue;
 use metastore_revision_model::Revision;
-use metastore_store::{EngineError, EventScan, ReadError, Reader};
+use metastore_store::{EngineError, EventScan, PinnedRevision, ReadError, Reader};
 
 /// Why the history could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -15,6 +15,16 @@ pub enum HistoryError {
     Engine(#[from] EngineError),
 }
 
+impl From<ReadError> for HistoryError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            // `Compacted` is the only etcd error of reading events.
+            ReadError::Etcd(_) => Self::Compacted,
+            ReadError::Engine(error) => Self::Engine(error),
+        }
+    }
+}
+
 /// The store's history of changes. A trait, so that tests can substitute their own.
 pub trait History: Send + Sync + 'static {
     /// The latest revision visible to readers.
@@ -24,7 +34,7 @@ pub trait History: Send + Sync + 'static {
     fn compact_revision(&self) -> i64;
 
     /// Reads about `max_bytes` of events in `from..=to` whose keys match `key_filter`, in whole
-    /// revisions.
+    /// revisions. Stops before a revision that exceeds `revision_bytes_max`.
     ///
     /// # Errors
     /// [`HistoryError::Compacted`] if `from` is below the compact revision: cancel the watcher.
@@ -33,9 +43,16 @@ pub trait History: Send + Sync + 'static {
         from: i64,
         to: i64,
         max_bytes: usize,
+        revision_bytes_max: usize,
         key_filter: &dyn Fn(&[u8]) -> bool,
         with_previous: bool,
     ) -> Result<EventScan, HistoryError>;
+
+    /// Keeps a revision's events readable, whatever is compacted later.
+    ///
+    /// # Errors
+    /// [`HistoryError::Compacted`] if it is below the compact revision: cancel the watcher.
+    fn pin_revision(&self, revision: i64) -> Result<PinnedRevision, HistoryError>;
 
     /// The key-value pair written at `previous`, or `None` if it was compacted or is a tombstone.
     ///
@@ -73,15 +90,22 @@ impl History for Reader {
         from: i64,
         to: i64,
         max_bytes: usize,
+        revision_bytes_max: usize,
         key_filter: &dyn Fn(&[u8]) -> bool,
         with_previous: bool,
     ) -> Result<EventScan, HistoryError> {
-        self.events(from, to, max_bytes, key_filter, with_previous)
-            .map_err(|error| match error {
-                // `Compacted` is the only etcd error of an event scan.
-                ReadError::Etcd(_) => HistoryError::Compacted,
-                ReadError::Engine(error) => HistoryError::Engine(error),
-            })
+        Ok(self.events_until_large(
+            from,
+            to,
+            max_bytes,
+            revision_bytes_max,
+            key_filter,
+            with_previous,
+        )?)
+    }
+
+    fn pin_revision(&self, revision: i64) -> Result<PinnedRevision, HistoryError> {
+        Ok(self.pin_revision(revision)?)
     }
 
     fn previous_key_value(

@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use metastore_revision_model::KeyRange;
 use metastore_store::EngineError;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::catch_up;
 use crate::core::Core;
-use crate::event::RevisionEvents;
+use crate::event::{RevisionEvents, memory_bytes, omit_events};
 use crate::history::History;
 use crate::inbox::Inbox;
+use crate::large::LargeWork;
 use crate::options::HubOptions;
 use crate::shared::Shared;
 use crate::stream::Stream;
@@ -56,6 +56,7 @@ pub struct HubStatistics {
 pub struct Hub {
     shared: Arc<Shared>,
     batch_delay: Duration,
+    large_revision_bytes: usize,
 }
 
 impl Hub {
@@ -68,10 +69,12 @@ impl Hub {
         let core = Core::new(history, options, Arc::clone(&inbox));
         Self {
             batch_delay: core.options.batch_delay,
+            large_revision_bytes: core.options.large_revision_bytes(),
             shared: Arc::new(Shared {
                 unsent_chunks: core.unsent_chunks.clone(),
                 core: Mutex::new(core),
                 inbox,
+                large: LargeWork::default(),
                 catch_up: Mutex::default(),
                 catch_up_wake: Condvar::new(),
             }),
@@ -81,18 +84,13 @@ impl Hub {
     /// Publishes committed changes up to `revision`. Call this in order from one thread, after
     /// readers can see the changes and before clients get their responses. Never waits for a
     /// client. Drops the events if there are no watchers.
-    pub fn publish(&self, changes: Vec<RevisionEvents>, revision: i64) {
+    pub fn publish(&self, mut changes: Vec<RevisionEvents>, revision: i64) {
+        for events in changes.iter_mut().filter(|it| it.pinned.is_some()) {
+            if events.omitted.is_some() || memory_bytes(events) > self.large_revision_bytes {
+                omit_events(events);
+            }
+        }
         self.shared.inbox.publish(changes, revision);
-    }
-
-    /// Whether any watcher covers a key in this range. Visits all watchers.
-    pub fn is_watched(&self, range: &KeyRange) -> bool {
-        self.shared
-            .core
-            .lock()
-            .groups
-            .iter()
-            .any(|(_, group)| group.selector.range.overlaps(range))
     }
 
     /// Delivers live changes until [`close`](Self::close). Blocks, so run it on one dedicated
@@ -156,7 +154,11 @@ impl Hub {
                 core.resume_stream(stream);
             }
         }
-        let made_progress = catch_up::step(&self.shared.core);
+        let Shared { core, large, .. } = &*self.shared;
+        let step = || -> Result<bool, EngineError> {
+            Ok(catch_up::step(core, large)? | large.survey_step(core)? | large.chunk_step(core)?)
+        };
+        let made_progress = step();
 
         let mut core = self.shared.core.lock();
         let wakers = std::mem::take(&mut core.wakers);
@@ -174,15 +176,21 @@ impl Hub {
         self.shared.with_core(|core| core.tick(now));
     }
 
-    /// If unread events have made memory short, ends the streams whose clients have not read for a
-    /// second, and drops their events. Returns the number of those streams. `now` is monotonic time
-    /// since any fixed point. Call this about twice a second.
+    /// Ends the streams whose clients have stopped reading, and drops their events: after a second
+    /// if unread events have made memory short, and after 30 s if they keep a large revision
+    /// pinned. Returns the number of those streams. `now` is monotonic time since any fixed point.
+    /// Call this about twice a second.
     pub fn evict_stalled_streams(&self, now: Duration) -> usize {
-        if !self.shared.unsent_chunks.is_filling() {
-            return 0;
+        let is_filling = self.shared.unsent_chunks.is_filling();
+        let evicted = self.shared.with_core(|core| {
+            let for_memory = is_filling.then(|| core.evict_stalled_streams(now));
+            for_memory.unwrap_or(0) + core.release_pins(now)
+        });
+        // These requests may have been waiting for memory.
+        if self.shared.large.has_chunk_requests() {
+            self.shared.wake_catch_up();
         }
-        self.shared
-            .with_core(|core| core.evict_stalled_streams(now))
+        evicted
     }
 
     /// Closes all streams and stops the threads.

@@ -15,6 +15,8 @@
 //!                             Hub::run_catch_up: ring of recent revisions, else the store
 //! ```
 //!
+//! A revision that is too large for memory is read from the store while it is sent: see `large`.
+//!
 //! Everything for a stream (created, events, progress, canceled) is queued under the hub's lock, so
 //! a progress notification cannot overtake events.
 
@@ -22,11 +24,13 @@ mod catch_up;
 mod catch_up_queue;
 mod chunk;
 mod core;
+mod cursor;
 mod event;
 mod history;
 mod hub;
 mod inbox;
 mod index;
+mod large;
 mod options;
 mod output;
 mod previous;
@@ -35,6 +39,7 @@ mod selector;
 mod shared;
 mod stream;
 mod stream_queue;
+mod survey;
 
 pub use crate::core::{INVALID_WATCH_ID, REASON_DUPLICATE_WATCH_ID, REASON_EMPTY_RANGE};
 pub use event::{EventScan, RevisionEvents, StoredEvent};

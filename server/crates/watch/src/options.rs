@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+/// A revision that is sent from memory may take 1/16 of the memory for unsent events. It is in
+/// memory three times while its response is built.
+const REVISION_DIVISOR: usize = 16;
+
 /// Options for a [`Hub`](crate::Hub).
 #[derive(Clone, Debug)]
 pub struct HubOptions {
@@ -12,6 +16,9 @@ pub struct HubOptions {
     /// limit, which breaks clients with gRPC's default 4 MiB receive limit. Default 4 MiB
     /// minus 64 KiB.
     pub history_bytes_max: usize,
+    /// The events of a revision that take more memory than this are not kept in memory, but read
+    /// from the store while they are sent. Lowered to 1/16 of `unsent_bytes_max`. Default 16 MiB.
+    pub revision_bytes_max: usize,
     /// The number of recent events cached for watchers that are slightly behind. Default 65,536.
     pub recent_events_max: usize,
     /// The size limit of that cache. Default 16 MiB.
@@ -41,6 +48,7 @@ impl Default for HubOptions {
         Self {
             stream_queue_bytes_max: 1 << 20,
             history_bytes_max: (4 << 20) - (64 << 10),
+            revision_bytes_max: 16 << 20,
             recent_events_max: 64 << 10,
             recent_bytes_max: 16 << 20,
             inbox_bytes_max: 64 << 20,
@@ -53,6 +61,12 @@ impl Default for HubOptions {
 }
 
 impl HubOptions {
+    /// The size above which a revision counts as large. See [`Self::revision_bytes_max`].
+    pub(crate) fn large_revision_bytes(&self) -> usize {
+        self.revision_bytes_max
+            .min(self.unsent_bytes_max / REVISION_DIVISOR)
+    }
+
     /// The size limit of a live response (one for a synced watcher), unless a single revision is
     /// larger. Half a stream's queue, so that the next response fits while one is being sent.
     pub(crate) fn chunk_bytes_max(&self) -> usize {

@@ -33,6 +33,9 @@ pub struct WatchOutput {
     pub has_more_history: bool,
     /// The encoded `events` field, shared by all watchers that get the same events.
     pub events: Bytes,
+    /// The size of this response's events that are not in `events`, because they are still in the
+    /// store. The stream's next outputs are continuations, and carry nothing but those events.
+    pub pending_bytes: usize,
 }
 
 mod tag {
@@ -57,7 +60,12 @@ impl WatchOutput {
 
     /// Whether this response carries events.
     pub fn has_events(&self) -> bool {
-        !self.events.is_empty()
+        self.event_bytes() > 0
+    }
+
+    /// The size of the response's events, including the pending ones.
+    pub fn event_bytes(&self) -> usize {
+        self.events.len() + self.pending_bytes
     }
 
     /// The number of events. Takes linear time.
@@ -101,7 +109,7 @@ impl WatchOutput {
             let reason_len = self.cancel_reason.len();
             length += 1 + prost::encoding::encoded_len_varint(reason_len as u64) + reason_len;
         }
-        length + 2 * usize::from(self.fragment) + self.events.len()
+        length + 2 * usize::from(self.fragment) + self.event_bytes()
     }
 
     /// Writes the `etcdserverpb.WatchResponse` up to its [`events`](Self::events), which the caller
@@ -183,7 +191,7 @@ impl WatchOutput {
 
 /// An upper bound on everything but the events: the header with four full varints, the id and the
 /// flags.
-const RESPONSE_FIELDS_BYTES_MAX: usize = 64;
+pub(crate) const RESPONSE_FIELDS_BYTES_MAX: usize = 64;
 
 /// Length of the first entry of encoded `events`.
 fn entry_len(entries: &[u8]) -> usize {
@@ -234,6 +242,7 @@ mod tests {
             cancel_reason: "why".into(),
             fragment: true,
             events: entries(&[1, 200]),
+            pending_bytes: 0,
         };
 
         for output in [full, WatchOutput::default()] {

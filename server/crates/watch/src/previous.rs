@@ -9,8 +9,8 @@ use crate::index::RangeIndex;
 use crate::selector::Selector;
 
 /// The number of keys per multi-get. Limited because the engine pins all the blocks it reads during
-/// a multi-get.
-const MULTI_GET_KEYS_MAX: usize = 128;
+/// a multi-get, and because each value can be as large as a request.
+const MULTI_GET_KEYS_MAX: usize = 16;
 
 /// Whether encoding the event for the watchers in `index` would read from the store.
 pub(crate) fn must_load_previous<'a, T: Copy + PartialEq>(
@@ -29,11 +29,14 @@ pub(crate) fn must_load_previous<'a, T: Copy + PartialEq>(
     is_wanted
 }
 
-/// Loads the events' previous values, in storage order. Do not call this under the `Core` lock.
+/// Loads the events' previous values, in storage order. Gives up and returns false once they exceed
+/// `bytes_max`. Do not call this under the `Core` lock.
 pub(crate) fn load_previous(
     history: &dyn History,
     mut events: Vec<&mut StoredEvent>,
-) -> Result<(), EngineError> {
+    bytes_max: usize,
+) -> Result<bool, EngineError> {
+    let mut bytes = 0;
     events.sort_by_key(|event| event.previous);
     for batch in events.chunks_mut(MULTI_GET_KEYS_MAX) {
         let revisions: Vec<Revision> = batch.iter().map(|event| event.previous).collect();
@@ -45,8 +48,12 @@ pub(crate) fn load_previous(
                 // The value was compacted, so do not look for it again.
                 event.previous = Revision::NONE;
             }
+            bytes += pair.as_ref().map_or(0, |pair| pair.0.len());
             event.previous_key_value = pair;
         }
+        if bytes > bytes_max {
+            return Ok(false);
+        }
     }
-    Ok(())
+    Ok(true)
 }

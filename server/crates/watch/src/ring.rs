@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use crate::event::{RevisionEvents, memory_bytes};
 
-/// A contiguous run of recent revisions, bounded in events and bytes.
+/// A contiguous run of recent revisions, bounded in events and bytes. A large revision is kept
+/// without its events, as a pinned view.
 #[derive(Debug)]
 pub(crate) struct RevisionRing {
     /// Revisions and their sizes in bytes. Revisions without events have no entry.
@@ -14,6 +15,8 @@ pub(crate) struct RevisionRing {
     first: i64,
     events: usize,
     bytes: usize,
+    /// The number of pinned revisions.
+    pins: usize,
     events_max: usize,
     bytes_max: usize,
 }
@@ -26,6 +29,7 @@ impl RevisionRing {
             first,
             events: 0,
             bytes: 0,
+            pins: 0,
             events_max,
             bytes_max,
         }
@@ -45,21 +49,41 @@ impl RevisionRing {
         self.bytes
     }
 
-    pub(crate) fn push(&mut self, revision: Arc<RevisionEvents>) {
-        if revision.omitted.is_some() {
+    pub(crate) fn push(&mut self, mut revision: RevisionEvents) {
+        if revision.omitted.is_none() {
+            revision.pinned = None;
+        } else if revision.pinned.is_none() {
             return self.restart(revision.revision + 1);
         }
         let bytes = memory_bytes(&revision);
         self.events += revision.events.len();
         self.bytes += bytes;
-        self.revisions.push_back((revision, bytes));
+        self.pins += usize::from(revision.pinned.is_some());
+        self.revisions.push_back((Arc::new(revision), bytes));
         while self.events > self.events_max || self.bytes > self.bytes_max {
-            let Some((oldest, bytes)) = self.revisions.pop_front() else {
-                break;
-            };
-            self.events -= oldest.events.len();
-            self.bytes -= bytes;
-            self.first = oldest.revision + 1;
+            self.evict_oldest();
+        }
+    }
+
+    fn evict_oldest(&mut self) {
+        let (oldest, bytes) = self.revisions.pop_front().expect("the ring is not empty");
+        self.events -= oldest.events.len();
+        self.bytes -= bytes;
+        self.pins -= usize::from(oldest.pinned.is_some());
+        self.first = oldest.revision + 1;
+    }
+
+    pub(crate) fn has_pins(&self) -> bool {
+        self.pins > 0
+    }
+
+    /// Evicts as many revisions as it takes to release the pins of those below `needed_from`.
+    pub(crate) fn release_pins_below(&mut self, needed_from: i64) {
+        let is_released = |(it, _): &(Arc<RevisionEvents>, usize)| {
+            it.pinned.is_some() && it.revision < needed_from
+        };
+        if let Some(last) = self.revisions.iter().rposition(is_released) {
+            (0..=last).for_each(|_| self.evict_oldest());
         }
     }
 
@@ -97,7 +121,7 @@ mod tests {
     use crate::event::StoredEvent;
     use metastore_revision_model::Revision;
 
-    fn revision(number: i64) -> Arc<RevisionEvents> {
+    fn revision(number: i64) -> RevisionEvents {
         let event = StoredEvent {
             key: "k".into(),
             revision: Revision::new(number, 0),
@@ -107,11 +131,12 @@ mod tests {
             previous: Revision::NONE,
             previous_key_value: None,
         };
-        Arc::new(RevisionEvents {
+        RevisionEvents {
             revision: number,
             events: vec![event],
             omitted: None,
-        })
+            pinned: None,
+        }
     }
 
     fn numbers(read: (Vec<Arc<RevisionEvents>>, i64)) -> (Vec<i64>, i64) {

@@ -3,6 +3,7 @@
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 use metastore_proto::etcdserverpb::watch_create_request::FilterType;
 use metastore_revision_model::{KeyRange, RangeEnd};
+use metastore_store::Selection;
 
 use crate::event::StoredEvent;
 
@@ -30,6 +31,17 @@ impl Selector {
             prev_kv: request.prev_kv,
             no_put: filters.contains(&(FilterType::Noput as i32)),
             no_delete: filters.contains(&(FilterType::Nodelete as i32)),
+        }
+    }
+
+    /// What these watchers need of an event whose key is in their range.
+    pub(crate) fn selection(&self, event: &StoredEvent) -> Selection {
+        if !self.passes_filters(event) {
+            Selection::Skip
+        } else if self.prev_kv {
+            Selection::WithPrevious
+        } else {
+            Selection::Event
         }
     }
 

@@ -7,11 +7,13 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::chunk::UnsentChunks;
 use crate::core::{Core, StreamId};
 use crate::inbox::Inbox;
+use crate::large::LargeWork;
 
 pub(crate) struct Shared {
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) unsent_chunks: UnsentChunks,
     pub(crate) core: Mutex<Core>,
+    pub(crate) large: LargeWork,
     pub(crate) catch_up: Mutex<CatchUpSignal>,
     pub(crate) catch_up_wake: Condvar,
 }
@@ -54,10 +56,14 @@ impl Shared {
             waker.wake();
         }
         if needs_catch_up {
-            self.catch_up.lock().has_work = true;
-            self.catch_up_wake.notify_one();
+            self.wake_catch_up();
         }
         result
+    }
+
+    pub(crate) fn wake_catch_up(&self) {
+        self.catch_up.lock().has_work = true;
+        self.catch_up_wake.notify_one();
     }
 
     /// Reports that a stream's send queue has drained, so that its paused watchers can resume.

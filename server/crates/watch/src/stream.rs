@@ -116,13 +116,28 @@ impl Stream {
         self.control.accepts_requests()
     }
 
+    /// Declares that the consumer needs each response in memory as a whole, and has room for
+    /// `bytes_max`. If a large revision exceeds that, a watcher without `fragment` is canceled as
+    /// compacted, which makes its client list the keys again.
+    pub fn limit_responses(&self, bytes_max: usize) {
+        let StreamControl { shared, id, .. } = &self.control;
+        shared.with_core(|core| core.limit_responses(*id, bytes_max));
+    }
+
     /// Polls for the next response, or `None` once the hub is closed or has ended the stream. Poll
     /// only when the response can be sent: that backpressure is what bounds a slow client's memory.
+    /// A large response comes in several outputs: see [`WatchOutput::pending_bytes`].
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchOutput>> {
-        match self.control.queue.take_next(context) {
+        let StreamControl { shared, id, queue } = &self.control;
+        let next = queue.take_next(context);
+        if queue.take_chunk_request() {
+            shared.large.request_chunk(*id, Arc::downgrade(queue));
+            shared.wake_catch_up();
+        }
+        match next {
             Poll::Ready(Some((output, drained))) => {
                 if drained {
-                    self.control.shared.notify_drained(self.control.id);
+                    shared.notify_drained(*id);
                 }
                 Poll::Ready(Some(output))
             }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::cursor::Cursor;
 use crate::output::WatchOutput;
 
 /// A queued response's memory overhead on top of its events.
@@ -21,12 +22,30 @@ const CONTROL_OUTPUTS_MAX: usize = 1024;
 /// A drained queue is shrunk to this capacity.
 const RETAINED_CAPACITY: usize = 64;
 
+/// A large response counts as at most 1/8 of the limit. It takes no memory while it is queued, but
+/// its view keeps disk space in use.
+const LARGE_COST_DIVISOR: usize = 8;
+
 /// A response, its size, and what it counts against the limit.
 #[derive(Debug)]
 struct QueuedOutput {
     output: WatchOutput,
     bytes: usize,
     cost: usize,
+    /// Set if the output's events are all pending. It stays queued until the last has been taken.
+    large: Option<Box<LargeResponse>>,
+}
+
+/// The source of a response whose events are read from the store while they are sent.
+#[derive(Debug)]
+struct LargeResponse {
+    cursor: Cursor,
+    /// Whether each chunk is a fragment, instead of a part of one message.
+    is_fragmented: bool,
+    /// The next chunk, once it has been read.
+    chunk: Option<Bytes>,
+    /// Whether the next chunk has been requested.
+    is_requested: bool,
 }
 
 /// How a response with events counts against the queue's limit.
@@ -54,6 +73,8 @@ pub(crate) struct StreamQueue {
     control_count: AtomicUsize,
     /// A watcher is waiting for the queue to drain.
     paused: AtomicBool,
+    /// See [`Self::take_chunk_request`].
+    needs_chunk: AtomicBool,
     limit: usize,
 }
 
@@ -71,6 +92,20 @@ struct QueueState {
     closed: bool,
 }
 
+impl QueueState {
+    /// The response that is sent next, if it is a large one.
+    fn current_large(&mut self) -> Option<&mut LargeResponse> {
+        self.outputs.front_mut()?.large.as_deref_mut()
+    }
+
+    fn register(&mut self, context: &Context<'_>) {
+        match &mut self.waker {
+            Some(waker) => waker.clone_from(context.waker()),
+            none => *none = Some(context.waker().clone()),
+        }
+    }
+}
+
 impl StreamQueue {
     pub(crate) fn new(limit: usize) -> Self {
         Self {
@@ -79,6 +114,7 @@ impl StreamQueue {
             cost: AtomicUsize::new(0),
             control_count: AtomicUsize::new(0),
             paused: AtomicBool::new(false),
+            needs_chunk: AtomicBool::new(false),
             limit,
         }
     }
@@ -132,6 +168,31 @@ impl StreamQueue {
         true
     }
 
+    /// Queues a response whose events are all pending, regardless of the limit.
+    pub(crate) fn push_large(
+        &self,
+        output: WatchOutput,
+        cursor: Cursor,
+        is_fragmented: bool,
+        wakers: &mut Vec<Waker>,
+    ) {
+        let bytes = OUTPUT_OVERHEAD_BYTES;
+        let cost = bytes + output.pending_bytes.min(self.limit / LARGE_COST_DIVISOR);
+        let large = Some(Box::new(LargeResponse {
+            cursor,
+            is_fragmented,
+            chunk: None,
+            is_requested: false,
+        }));
+        let queued = QueuedOutput {
+            output,
+            bytes,
+            cost,
+            large,
+        };
+        self.enqueue(&mut self.state.lock(), queued, wakers);
+    }
+
     fn append(
         &self,
         state: &mut QueueState,
@@ -149,13 +210,19 @@ impl StreamQueue {
         let cost = OUTPUT_OVERHEAD_BYTES + weight * event_bytes;
         let bytes = OUTPUT_OVERHEAD_BYTES + event_bytes;
 
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.cost.fetch_add(cost, Ordering::SeqCst);
-        state.outputs.push_back(QueuedOutput {
+        let queued = QueuedOutput {
             output,
             bytes,
             cost,
-        });
+            large: None,
+        };
+        self.enqueue(state, queued, wakers);
+    }
+
+    fn enqueue(&self, state: &mut QueueState, queued: QueuedOutput, wakers: &mut Vec<Waker>) {
+        self.bytes.fetch_add(queued.bytes, Ordering::Relaxed);
+        self.cost.fetch_add(queued.cost, Ordering::SeqCst);
+        state.outputs.push_back(queued);
         wakers.extend(state.waker.take());
     }
 
@@ -195,15 +262,42 @@ impl StreamQueue {
         }
 
         state.waiting_since = None;
+        if let Some(QueuedOutput {
+            output,
+            large: Some(large),
+            ..
+        }) = state.outputs.front_mut()
+        {
+            let chunk = large.chunk.take();
+            let rest = output.pending_bytes - chunk.as_ref().map_or(0, Bytes::len);
+            // Request the next chunk at once, so that it is read while this one is sent.
+            if rest > 0 && !std::mem::replace(&mut large.is_requested, true) {
+                self.needs_chunk.store(true, Ordering::Relaxed);
+            }
+            let Some(events) = chunk else {
+                state.register(context);
+                return Poll::Pending;
+            };
+
+            output.pending_bytes = rest;
+            if rest > 0 {
+                let part = WatchOutput {
+                    events,
+                    fragment: large.is_fragmented,
+                    pending_bytes: if large.is_fragmented { 0 } else { rest },
+                    ..output.clone()
+                };
+                return Poll::Ready(Some((part, false)));
+            }
+            output.events = events;
+        }
+
         let Some(next) = state.outputs.pop_front() else {
             if state.closed {
                 return Poll::Ready(None);
             }
             state.outputs.shrink_to(RETAINED_CAPACITY);
-            match &mut state.waker {
-                Some(waker) => waker.clone_from(context.waker()),
-                none => *none = Some(context.waker().clone()),
-            }
+            state.register(context);
             return Poll::Pending;
         };
 
@@ -216,6 +310,43 @@ impl StreamQueue {
             && cost <= self.low_watermark()
             && self.paused.swap(false, Ordering::SeqCst);
         Poll::Ready(Some((next.output, drained)))
+    }
+
+    /// Whether [`Self::take_next`] needs a chunk of a large response. True once for each chunk. The
+    /// consumer must then have the chunk read from [`Self::cursor`], and [supplied](Self::supply).
+    pub(crate) fn take_chunk_request(&self) -> bool {
+        self.needs_chunk.load(Ordering::Relaxed) && self.needs_chunk.swap(false, Ordering::Relaxed)
+    }
+
+    /// Where the requested chunk begins. `None` if the response has been dropped.
+    pub(crate) fn cursor(&self) -> Option<Cursor> {
+        Some(self.state.lock().current_large()?.cursor.clone())
+    }
+
+    /// Stores the advanced cursor, and the requested chunk if it was found. Returns whom to wake.
+    pub(crate) fn supply(&self, cursor: Cursor, chunk: Option<Bytes>) -> Option<Waker> {
+        let mut state = self.state.lock();
+        let large = state.current_large()?;
+        large.cursor = cursor;
+        large.chunk = Some(chunk?);
+        large.is_requested = false;
+        state.waker.take()
+    }
+
+    /// Whether a large response is queued, and keeps its view pinned.
+    pub(crate) fn has_large_responses(&self) -> bool {
+        let state = self.state.lock();
+        state.outputs.iter().any(|queued| queued.large.is_some())
+    }
+
+    /// Drops the first large response and everything after it. The stream must end too.
+    pub(crate) fn drop_large_responses(&self, wakers: &mut Vec<Waker>) {
+        let mut state = self.state.lock();
+        if let Some(first) = state.outputs.iter().position(|it| it.large.is_some()) {
+            state.outputs.truncate(first);
+            state.closed = true;
+            wakers.extend(state.waker.take());
+        }
     }
 
     /// See [`crate::Stream::defer`].
@@ -244,8 +375,16 @@ impl StreamQueue {
     pub(crate) fn observe(&self, now: Duration) -> (usize, Duration) {
         let mut state = self.state.lock();
         let deferred = state.deferred.as_ref().map_or(0, |it| it.events.len());
-        let bytes = self.bytes() + deferred + state.sending.len();
-        if bytes == 0 {
+        let is_sending = !state.sending.is_empty();
+        let (chunk, is_starved) = state.current_large().map_or((0, false), |large| {
+            (
+                large.chunk.as_ref().map_or(0, Bytes::len),
+                large.is_requested && !is_sending,
+            )
+        });
+        let bytes = self.bytes() + deferred + chunk + state.sending.len();
+        // A consumer that is waiting for the store is not stalled.
+        if bytes == 0 || is_starved {
             return (0, now);
         }
         (bytes, *state.waiting_since.get_or_insert(now))

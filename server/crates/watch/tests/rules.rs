@@ -828,8 +828,10 @@ fn a_large_deletion_is_read_from_the_history_and_leaves_other_watchers_synced() 
     store.put("other", "v");
     store.hub.dispatch_step().unwrap();
     assert_eq!(client.drain(), ["1 @4: PUT other=v (4)"]);
-    store.run_until_idle();
-    assert_eq!(client.drain(), ["0 @4: DELETE k1 (3) DELETE k2 (3)"]);
+    assert_eq!(
+        store.read_all(&mut client),
+        ["0 @3: DELETE k1 (3) DELETE k2 (3)"]
+    );
 }
 
 #[test]
@@ -952,9 +954,7 @@ fn changes_are_batched_only_if_all_watchers_opt_in() {
         batch_delay: 100 * timeout,
         ..HubOptions::default()
     });
-    let mut batched = Client {
-        stream: store.hub.open_batched_stream(),
-    };
+    let mut batched = Client::new(store.hub.open_batched_stream());
     batched.create(&watch("k"));
     let hub = store.hub.clone();
     let thread = std::thread::spawn(move || hub.run());

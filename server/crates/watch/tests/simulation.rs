@@ -17,7 +17,7 @@ use metastore_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use metastore_proto::internal::command::Request;
 use metastore_proto::mvccpb::Event;
 use metastore_revision_model::{KeyRange, Revision};
-use metastore_store::{EngineError, EventScan, Reader};
+use metastore_store::{EngineError, EventScan, PinnedRevision, Reader};
 use metastore_watch::{History, HistoryError, Hub, HubOptions};
 
 const RUNS: u64 = 150;
@@ -107,13 +107,26 @@ impl History for InterruptedReader {
         from: i64,
         to: i64,
         max_bytes: usize,
+        revision_bytes_max: usize,
         key_filter: &dyn Fn(&[u8]) -> bool,
         with_previous: bool,
     ) -> Result<EventScan, HistoryError> {
         self.interruptions.run_during_scan(false);
-        let scan = History::events(&self.reader, from, to, max_bytes, key_filter, with_previous);
+        let scan = History::events(
+            &self.reader,
+            from,
+            to,
+            max_bytes,
+            revision_bytes_max,
+            key_filter,
+            with_previous,
+        );
         self.interruptions.run_during_scan(true);
         scan
+    }
+
+    fn pin_revision(&self, revision: i64) -> Result<PinnedRevision, HistoryError> {
+        History::pin_revision(&self.reader, revision)
     }
 
     fn previous_key_value(
@@ -186,6 +199,7 @@ impl Simulation {
             stream_queue_bytes_max: queue_bytes,
             history_bytes_max,
             recent_events_max: random.pick(&[0, 10, 100, 10_000]),
+            revision_bytes_max: random.pick(&[0, 700, 1 << 20]),
             recent_bytes_max: 1 << 20,
             inbox_bytes_max: random.pick(&[500, 5_000, 1 << 20]),
             fragment_bytes: random.pick(&[200, 1_000, 1 << 20]),
@@ -612,7 +626,8 @@ impl Simulation {
             for client in 0..CLIENTS {
                 read += self.read(client, usize::MAX);
             }
-            if read == 0 {
+            // Reading a part of a large response requests its next chunk.
+            if read == 0 && !self.store.hub.catch_up_step().unwrap() {
                 return;
             }
         }

@@ -190,6 +190,11 @@ impl Pool {
         self.state.lock().held(connection)
     }
 
+    /// The largest amount that one permit could have now.
+    pub fn amount_max(&self) -> u64 {
+        self.state.lock().amount_max()
+    }
+
     pub fn has_waiters(&self) -> bool {
         !self.state.lock().queues.is_empty()
     }

@@ -414,10 +414,6 @@ impl DifferentialTest {
             assert_eq!(self.reader.revision(), old_revision);
         }
 
-        let is_watched = !self.preload_prev_kv && self.random.one_in(2);
-        self.applier
-            .load_omitted_events(|_| is_watched)
-            .expect("the engine works");
         let changes = self.applier.write().expect("the engine works");
 
         // Readers run concurrently with the apply thread, and must not see the batch until it is
