@@ -1,7 +1,5 @@
 //! Applies auth commands. Deterministic, so all members get the same result.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use metastore_proto::authpb;
 use metastore_proto::error_text::EtcdError;
@@ -16,7 +14,7 @@ use prost::Message;
 
 use crate::key_set::is_valid_range;
 use crate::rows::{ENABLED_ROW, REVISION_ROW, role_row, user_row};
-use crate::state::{AuthState, ROOT};
+use crate::state::{AuthState, ROOT, Role};
 
 /// The effects of a command.
 #[derive(Debug, Default, PartialEq)]
@@ -53,6 +51,11 @@ impl Change {
         self.rows
             .push((role_row(name), Some(role.encode_to_vec().into())));
     }
+}
+
+/// Copies a field of a command. A slice would keep the buffer of a whole batch of entries alive.
+fn detach(field: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(field)
 }
 
 type ApplyResult = Result<Change, EtcdError>;
@@ -150,7 +153,7 @@ impl AuthState {
             password: if options.no_password {
                 Bytes::new()
             } else {
-                request.password_hash.clone()
+                detach(&request.password_hash)
             },
             roles: Vec::new(),
             options: Some(options),
@@ -183,7 +186,7 @@ impl AuthState {
         record.password = if user.has_no_password() {
             Bytes::new()
         } else {
-            request.password_hash.clone()
+            detach(&request.password_hash)
         };
         let mut change = self.replace_user(&request.name, record);
         change.tokens = Some(TokenChange::InvalidateUser(request.name.clone()));
@@ -243,7 +246,7 @@ impl AuthState {
     fn replace_role(&mut self, name: &str, role: authpb::Role) -> Change {
         let mut change = Change::default();
         change.put_role(name, &role);
-        self.roles.insert(name.to_owned(), Arc::new(role));
+        self.roles.insert(name.to_owned(), Role::new(role));
         self.refresh_users_with_role(name);
         self.advance_revision(&mut change);
         change
@@ -293,7 +296,12 @@ impl AuthState {
             }
             _ => {
                 let insert_at = permissions.partition_point(|entry| entry.key <= granted.key);
-                permissions.insert(insert_at, granted.clone());
+                let granted = authpb::Permission {
+                    perm_type: granted.perm_type,
+                    key: detach(&granted.key),
+                    range_end: detach(&granted.range_end),
+                };
+                permissions.insert(insert_at, granted);
             }
         }
         Ok(self.replace_role(&request.name, role))

@@ -12,7 +12,7 @@ use metastore_proto::internal::command::Request;
 use metastore_store::engine::EngineError;
 use metastore_store::{Applier, ReadError, Reader};
 
-use crate::key_set::KeySet;
+use crate::key_set::covers;
 use crate::state::{AuthState, User};
 
 /// The user that a request runs as, and the auth revision at which that user was identified.
@@ -59,11 +59,12 @@ enum Access {
 }
 
 impl User {
-    fn keys(&self, access: Access) -> &KeySet {
-        match access {
-            Access::Read => &self.permissions.read,
-            Access::Write => &self.permissions.write,
-        }
+    fn may_access(&self, key: &[u8], range_end: &[u8], access: Access) -> bool {
+        let sets = self.permissions.iter().map(|role| match access {
+            Access::Read => &role.read,
+            Access::Write => &role.write,
+        });
+        self.is_root || covers(sets, key, range_end)
     }
 }
 
@@ -89,7 +90,7 @@ impl AuthState {
             return Err(EtcdError::AuthOldRevision);
         }
         match self.user(&identity.username) {
-            Some(user) if user.is_root || user.keys(access).covers(key, range_end) => Ok(()),
+            Some(user) if user.may_access(key, range_end, access) => Ok(()),
             _ => Err(EtcdError::PermissionDenied),
         }
     }

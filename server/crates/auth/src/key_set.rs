@@ -8,7 +8,7 @@ const OPEN_END: &[u8] = b"\0";
 
 /// A set of keys, as sorted intervals that are neither overlapping nor adjacent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeySet {
+pub(crate) struct KeySet {
     intervals: Vec<Interval>,
 }
 
@@ -47,7 +47,7 @@ fn successor(key: &[u8]) -> Bytes {
 
 impl KeySet {
     /// The union of the permissions' ranges.
-    pub fn union<'a>(permissions: impl IntoIterator<Item = &'a Permission>) -> Self {
+    pub(crate) fn union<'a>(permissions: impl IntoIterator<Item = &'a Permission>) -> Self {
         let mut intervals: Vec<Interval> = permissions.into_iter().map(Interval::new).collect();
         intervals.sort_by(|a, b| a.start.cmp(&b.start));
         let mut merged: Vec<Interval> = Vec::with_capacity(intervals.len());
@@ -61,27 +61,39 @@ impl KeySet {
                 _ => merged.push(interval),
             }
         }
+        merged.shrink_to_fit();
         Self { intervals: merged }
     }
 
-    /// Whether the set contains every key in a request's range. An empty `range_end` means one key,
-    /// and `"\0"` means all keys from `key` on. An inverted range is checked as the single key
-    /// `key`. etcd's `checkKeyInterval` also requires `key`, but may deny the request even then,
-    /// depending on the shape of its interval tree.
-    pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
+    /// The interval that contains `key`.
+    fn interval_at(&self, key: &[u8]) -> Option<&Interval> {
         let next_index = self
             .intervals
             .partition_point(|interval| interval.start[..] <= *key);
-        let Some(interval) = next_index.checked_sub(1).map(|at| &self.intervals[at]) else {
-            return false;
-        };
-        let end = interval.end.as_deref();
-        let contains_first_key = end.is_none_or(|end| key < end);
-        match range_end {
-            OPEN_END => end.is_none(),
-            _ => contains_first_key && (range_end <= key || end_reaches(end, Some(range_end))),
+        let interval = &self.intervals[next_index.checked_sub(1)?];
+        let contains_key = interval.end.as_deref().is_none_or(|end| key < end);
+        contains_key.then_some(interval)
+    }
+}
+
+/// Whether the sets together contain every key in a request's range. An empty `range_end` means one
+/// key, and `"\0"` means all keys from `key` on. An inverted range is checked as the single key
+/// `key`. etcd's `checkKeyInterval` also requires `key`, but may deny the request even then,
+/// depending on the shape of its interval tree.
+pub(crate) fn covers<'a>(
+    sets: impl Iterator<Item = &'a KeySet> + Clone,
+    key: &[u8],
+    range_end: &[u8],
+) -> bool {
+    let range_end = (range_end != OPEN_END).then_some(range_end);
+    let mut uncovered = key;
+    while let Some(interval) = sets.clone().find_map(|set| set.interval_at(uncovered)) {
+        match interval.end.as_deref() {
+            Some(end) if !end_reaches(Some(end), range_end) => uncovered = end,
+            _ => return true,
         }
     }
+    false
 }
 
 /// Whether a permission's range is valid: a single key, a non-empty range, or an unbounded one.
@@ -146,7 +158,7 @@ mod tests {
 
         for (ranges, key, end, expected) in cases {
             assert_eq!(
-                set(ranges).covers(key.as_bytes(), end.as_bytes()),
+                covers([set(ranges)].iter(), key.as_bytes(), end.as_bytes()),
                 *expected,
                 "{ranges:?} covers [{key:?}, {end:?})"
             );
@@ -215,6 +227,7 @@ mod tests {
         #[test]
         fn unions_match_a_naive_model(
             ranges in proptest::collection::vec(range(), 0..12),
+            ranges_per_set in 1..12_usize,
             requests in proptest::collection::vec(range(), 1..24),
         ) {
             let valid: Vec<_> = ranges
@@ -224,10 +237,10 @@ mod tests {
             let permissions: Vec<Permission> =
                 valid.iter().map(|(key, end)| permission(key, end)).collect();
             let model: Vec<Bounds> = valid.iter().map(|(key, end)| bounds(key, end)).collect();
-            let union = KeySet::union(&permissions);
+            let sets: Vec<KeySet> = permissions.chunks(ranges_per_set).map(KeySet::union).collect();
             for (key, end) in &requests {
                 prop_assert_eq!(
-                    union.covers(key, end),
+                    covers(sets.iter(), key, end),
                     naively_covers(&model, &bounds(key, end)),
                     "[{:?}, {:?})", key, end
                 );

@@ -19,7 +19,6 @@ mod tokens;
 
 pub use apply::{Change, TokenChange};
 pub use check::{Identity, LeaseKeys, changes_auth};
-pub use key_set::KeySet;
 pub use rows::{ENABLED_ROW, REVISION_ROW, role_row, user_row};
-pub use state::{AuthState, Permissions, ROOT, User};
+pub use state::{AuthState, ROOT, User};
 pub use tokens::SimpleTokens;

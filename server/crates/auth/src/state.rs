@@ -18,13 +18,54 @@ pub const ROOT: &str = "root";
 /// The initial auth revision, as in etcd.
 const FIRST_REVISION: u64 = 1;
 
-/// A user's permissions, merged across all roles.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Permissions {
-    /// The readable keys.
-    pub read: KeySet,
-    /// The writable keys.
-    pub write: KeySet,
+/// The memory of a user or a role, without its name and its lists: the record, its entry in the map,
+/// and the overhead of their allocations.
+const RECORD_BYTES: usize = 384;
+/// The memory of a role that is granted to a user, without the role's name.
+const GRANT_BYTES: usize = 64;
+/// The memory of a permission, without its keys: its record, and its interval in both key sets.
+const PERMISSION_BYTES: usize = 320;
+
+/// A role's permissions. Its users share them, so that memory does not grow with the number of
+/// users times the number of permissions.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Permissions {
+    pub(crate) read: KeySet,
+    pub(crate) write: KeySet,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct Role {
+    record: authpb::Role,
+    permissions: Arc<Permissions>,
+    memory_bytes: usize,
+}
+
+impl Role {
+    pub(crate) fn new(record: authpb::Role) -> Arc<Self> {
+        let keys = |perm_type: Type| {
+            KeySet::union(record.key_permission.iter().filter(|permission| {
+                permission.perm_type == perm_type as i32
+                    || permission.perm_type == Type::Readwrite as i32
+            }))
+        };
+        let permissions = Permissions {
+            read: keys(Type::Read),
+            write: keys(Type::Write),
+        };
+        // Each key set stores the successor of a single key.
+        let permission_bytes = |it: &authpb::Permission| match it.range_end.len() {
+            0 => PERMISSION_BYTES + 3 * it.key.len(),
+            end_len => PERMISSION_BYTES + it.key.len() + end_len,
+        };
+        let permission_bytes: usize = record.key_permission.iter().map(permission_bytes).sum();
+
+        Arc::new(Self {
+            memory_bytes: RECORD_BYTES + 2 * record.name.len() + permission_bytes,
+            permissions: Arc::new(permissions),
+            record,
+        })
+    }
 }
 
 /// A user.
@@ -32,8 +73,9 @@ pub struct Permissions {
 pub struct User {
     /// The stored record. `password` is a bcrypt hash; if it is empty, no password matches.
     pub record: authpb::User,
-    /// The permissions of the user's roles.
-    pub permissions: Permissions,
+    /// The permissions of each of the user's roles.
+    pub(crate) permissions: Vec<Arc<Permissions>>,
+    memory_bytes: usize,
     /// Whether the user has the role `root`.
     pub is_root: bool,
 }
@@ -73,7 +115,7 @@ pub struct AuthState {
     /// are rejected.
     pub revision: u64,
     pub(crate) users: BTreeMap<String, Arc<User>>,
-    pub(crate) roles: BTreeMap<String, Arc<authpb::Role>>,
+    pub(crate) roles: BTreeMap<String, Arc<Role>>,
 }
 
 impl Default for AuthState {
@@ -103,7 +145,7 @@ impl AuthState {
                 let record = authpb::Role::decode(value).map_err(|_| corrupt_row(&key))?;
                 state
                     .roles
-                    .insert(decode_name(name, &key)?, Arc::new(record));
+                    .insert(decode_name(name, &key)?, Role::new(record));
             } else if key == ENABLED_ROW {
                 state.enabled = value[..] == [1];
             } else if key == REVISION_ROW {
@@ -131,7 +173,7 @@ impl AuthState {
 
     /// Looks up a role.
     pub fn role(&self, name: &str) -> Option<&authpb::Role> {
-        self.roles.get(name).map(|role| &**role)
+        self.roles.get(name).map(|role| &role.record)
     }
 
     /// Names of all roles, in order.
@@ -153,35 +195,26 @@ impl AuthState {
         Some(role.key_permission.clone())
     }
 
+    /// Estimates the memory of all users and roles. Takes time linear in their number.
+    pub fn memory_bytes(&self) -> usize {
+        let users = self.users.values().map(|user| user.memory_bytes);
+        let roles = self.roles.values().map(|role| role.memory_bytes);
+        users.chain(roles).sum()
+    }
+
     pub(crate) fn set_user(&mut self, name: String, record: authpb::User) {
-        let permissions = self.merged_permissions(&record);
-        let is_root = record.roles.iter().any(|role| role == ROOT);
+        let roles = record.roles.iter().filter_map(|role| self.roles.get(role));
+        let grant_bytes: usize = record.roles.iter().map(|it| GRANT_BYTES + it.len()).sum();
         let user = User {
+            permissions: roles.map(|role| Arc::clone(&role.permissions)).collect(),
+            memory_bytes: RECORD_BYTES + 2 * name.len() + record.password.len() + grant_bytes,
+            is_root: record.roles.iter().any(|role| role == ROOT),
             record,
-            permissions,
-            is_root,
         };
         self.users.insert(name, Arc::new(user));
     }
 
-    fn merged_permissions(&self, user: &authpb::User) -> Permissions {
-        let grants_of_type = |perm_type: Type| {
-            user.roles
-                .iter()
-                .filter_map(|role| self.roles.get(role))
-                .flat_map(|role| &role.key_permission)
-                .filter(move |permission| {
-                    permission.perm_type == perm_type as i32
-                        || permission.perm_type == Type::Readwrite as i32
-                })
-        };
-        Permissions {
-            read: KeySet::union(grants_of_type(Type::Read)),
-            write: KeySet::union(grants_of_type(Type::Write)),
-        }
-    }
-
-    /// Recomputes the permissions of all users who have `role`.
+    /// Makes all users who have `role` refer to its current permissions.
     pub(crate) fn refresh_users_with_role(&mut self, role: &str) {
         let affected: Vec<(String, authpb::User)> = self
             .users
