@@ -1,4 +1,4 @@
-//! Watches that stay open while users, roles and the auth status change.
+//! Watches that are open while users, roles and the auth status change.
 
 use std::time::Duration;
 
@@ -6,11 +6,13 @@ use bytes::Bytes;
 use futures::StreamExt;
 use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use metastore_tests::Binary;
 use metastore_tests::client::decode;
 use tokio::sync::mpsc;
 
 use super::session::Session;
-use super::{AUTH_SETUP, Stores, TIMEOUT, scaled_timeout, write_key};
+use super::{AUTH_SETUP, FAST_BCRYPT, Stores, TIMEOUT, enable_auth, scaled_timeout, write_key};
+use crate::support::start_with_flags;
 
 struct Stream {
     requests: mpsc::Sender<WatchRequest>,
@@ -67,120 +69,93 @@ impl Stream {
     }
 }
 
-/// Runs the script while watching `r1`. Returns all responses. A line is `create r1|b1`, `next` or
-/// a session command.
-async fn transcript(session: &mut Session, caller: &str, script: &str) -> Vec<String> {
-    let mut stream = Stream::open(session, caller, "r1").await;
-    let mut transcript = vec![stream.next().await];
-    for line in script
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty())
-    {
-        let response = match line {
-            "next" => stream.next().await,
-            "create r1" => {
-                stream.create("r1").await;
-                stream.next().await
-            }
-            "create b1" => {
-                stream.create("b1").await;
-                stream.next().await
-            }
-            line => session.run(line).await,
-        };
-        transcript.push(format!("{line} -> {response}"));
-    }
-    transcript
+const DENIED: &str = r#"created false canceled true "rpc error: code = PermissionDenied desc = etcdserver: permission denied" []"#;
+
+fn event(watch_id: i64, key: &str) -> String {
+    format!(r#"id {watch_id} created false canceled false "" ["{key}"]"#)
 }
 
-async fn compare_with_etcd(stores: &mut Stores, caller: &str, script: &str) -> Vec<String> {
-    let mut transcripts = Vec::new();
-    for session in &mut stores.sessions {
-        transcripts.push(transcript(session, caller, script).await);
-    }
-    assert_eq!(
-        transcripts[1], transcripts[0],
-        "ours (left), etcd's (right)"
-    );
-    transcripts.swap_remove(1)
+/// Logs in first, because a change of users or roles invalidates JWTs.
+async fn run_as_root(session: &mut Session, command: &str) {
+    session.run("none: login root rootpw").await;
+    session.run(&format!("root: {command}")).await;
 }
 
-/// Permissions are checked only when a watch is created.
-const REVOCATION_SCRIPT: &str = "
-    root: put r1 v
-    next
-    root: role-revoke role r s
-    none: login root rootpw
-    root: put r1 v
-    next
-    create r1
-    root: user-revoke alice role
-    none: login root rootpw
-    root: put r1 v
-    next
-    root: user-passwd alice new
-    none: login root rootpw
-    root: put r1 v
-    next
-    create b1
-    root: user-delete alice
-    none: login root rootpw
-    root: put r1 v
-    next
-    create r1
-    root: disable
-    none: put r1 v
-    next
-    create b1
-    none: put b1 v
-    next
-";
+/// Takes alice's permissions away step by step. Unlike in etcd, that ends her watches.
+async fn check_revocations(session: &mut Session, alice: &str, last_step: &str) {
+    let mut stream = Stream::open(session, alice, "r1").await;
+    stream.create("b1").await;
+    for _ in 0..2 {
+        assert!(stream.next().await.contains("created true canceled false"));
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs external tools"]
-async fn a_watch_survives_revoked_permissions() {
-    let mut stores = Stores::start(&[]).await;
-    stores.run(AUTH_SETUP).await;
-    let transcript = compare_with_etcd(&mut stores, "alice", REVOCATION_SCRIPT).await;
-    assert!(transcript[6].contains("[\"r1\"]"), "{transcript:?}");
+    for harmless in [
+        "user-passwd alice new",
+        "role-grant role read x y",
+        "role-revoke role w x",
+        "user-delete bob",
+    ] {
+        run_as_root(session, harmless).await;
+        run_as_root(session, "put r1 v").await;
+        assert_eq!(stream.next().await, event(0, "r1"), "{harmless}");
+    }
+
+    for command in ["role-revoke role r s", "put r1 v", "put b1 v"] {
+        run_as_root(session, command).await;
+    }
+    assert_eq!(stream.next().await, format!("id 0 {DENIED}"));
+    assert_eq!(stream.next().await, event(1, "b1"));
+
+    run_as_root(session, last_step).await;
+    run_as_root(session, "put b1 v").await;
+    assert_eq!(stream.next().await, format!("id 1 {DENIED}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs external tools"]
-async fn a_watch_authenticated_by_jwt_survives_revoked_permissions() {
+async fn a_watch_ends_with_its_permission() {
     let dir = tempfile::tempdir().unwrap();
     let key = write_key(dir.path(), "HS512");
-    let flag = format!("--auth-token=jwt,sign-method=HS512,priv-key={key},ttl=1h");
-    let mut stores = Stores::start(&[&flag]).await;
-    stores.run(AUTH_SETUP).await;
-    compare_with_etcd(&mut stores, "alice", REVOCATION_SCRIPT).await;
+    let jwt = format!("--auth-token=jwt,sign-method=HS512,priv-key={key},ttl=1h");
+    for (tokens, last_step) in [
+        ("--auth-token=simple", "user-delete alice"),
+        (&jwt, "user-revoke alice role"),
+    ] {
+        let member = start_with_flags(Binary::MetaStore, &[FAST_BCRYPT, tokens]).await;
+        let mut session = Session::new(&member.endpoint());
+        enable_auth(&mut session).await;
+        check_revocations(&mut session, "alice", last_step).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn a_watch_survives_enabling_auth() {
-    let mut stores = Stores::start(&[]).await;
-    let mut script = AUTH_SETUP.to_owned();
-    script += "
-        next
-        root: put r1 v
-        next
-        create b1
-    ";
-    let transcript = compare_with_etcd(&mut stores, "none", &script).await;
-    assert!(
-        transcript.last().unwrap().contains("user name is empty"),
-        "{transcript:?}"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs external tools"]
-async fn a_watch_authenticated_by_certificate_survives_revoked_permissions() {
+async fn enabling_auth_ends_only_the_watches_without_permission() {
     let mut stores = Stores::start_with_certificates(&["root", "alice"]).await;
-    stores.run(AUTH_SETUP).await;
-    compare_with_etcd(&mut stores, "cn-alice", REVOCATION_SCRIPT).await;
+    let session = &mut stores.sessions[1];
+    let mut permitted = Stream::open(session, "cn-alice", "r2").await;
+    let mut denied = Stream::open(session, "cn-alice", "w1").await;
+    permitted.next().await;
+    denied.next().await;
+
+    enable_auth(session).await;
+    assert_eq!(denied.next().await, format!("id 0 {DENIED}"));
+    run_as_root(session, "put r2 v").await;
+    assert_eq!(permitted.next().await, event(0, "r2"));
+    check_revocations(session, "cn-alice", "role-delete role").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn enabling_auth_ends_anonymous_watches() {
+    let member = start_with_flags(Binary::MetaStore, &[FAST_BCRYPT]).await;
+    let mut session = Session::new(&member.endpoint());
+    let mut stream = Stream::open(&mut session, "none", "r2").await;
+    stream.next().await;
+
+    enable_auth(&mut session).await;
+    run_as_root(&mut session, "put r2 v").await;
+    assert_eq!(stream.next().await, format!("id 0 {DENIED}"));
+    stream.create("b1").await;
+    assert!(stream.next().await.contains("user name is empty"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::{Body as HttpBody, Frame};
+use metastore_auth::Identity;
 use metastore_grpc::call::{self, Requests};
 use metastore_grpc::frame::{self, PREFIX_BYTES};
 use metastore_grpc::{CallMetrics, ResponseBody};
@@ -160,7 +161,11 @@ impl WatchMemory {
 }
 
 /// A create request, its audit line, and the result of authorizing it.
-type PermissionCheck = (WatchCreateRequest, Audit, Result<(), EtcdError>);
+type PermissionCheck = (
+    WatchCreateRequest,
+    Audit,
+    Result<Option<Identity>, EtcdError>,
+);
 
 enum StreamState {
     Open,
@@ -199,8 +204,11 @@ impl WatchBody {
         }
         // As in etcd's `serverWatchStream.recvLoop`, a negative start revision is rejected before
         // the client is authenticated.
-        if !self.call.keyspace().auth().is_enabled() || create.start_revision < 0 {
-            return self.start(&create, &audit);
+        let auth = self.call.keyspace().auth();
+        if !auth.is_enabled() || create.start_revision < 0 {
+            // A certificate names its user even now, and authentication may be enabled later.
+            let user = auth.try_resolve_user(&self.call.credentials);
+            return self.start(&create, user, &audit);
         }
         let keyspace = Arc::clone(self.call.keyspace());
         let credentials = self.call.credentials.clone();
@@ -215,19 +223,24 @@ impl WatchBody {
                     state.check_range(identity, key, &create.range_end)
                 })
                 .await;
-            (create, audit, auth_result.map(|_| ()))
+            (create, audit, auth_result)
         }));
     }
 
     /// Creates a watch that has passed all checks.
-    fn start(&mut self, create: &WatchCreateRequest, audit: &Audit) {
+    fn start(&mut self, create: &WatchCreateRequest, user: Option<Arc<str>>, audit: &Audit) {
         audit.end(Ok(&()));
         if create.progress_notify
             && let Some(progress_tracker) = &self.progress_tracker
         {
             progress_tracker.add(&create.key);
         }
-        self.hub_stream.create(create);
+        let auth = self.call.keyspace().auth();
+        self.hub_stream
+            .control()
+            .create_for(create, user, &|user, key, range_end| {
+                auth.state().may_read(user, key, range_end)
+            });
     }
 
     /// Polls the pending authorization, if any. Returns false while it is still pending.
@@ -240,7 +253,7 @@ impl WatchBody {
         };
         self.authorization = None;
         match auth_result {
-            Ok(()) => self.start(&create, &audit),
+            Ok(identity) => self.start(&create, identity.map(|it| it.username), &audit),
             Err(error) => {
                 audit.end::<()>(Err(&error.into()));
                 self.hub_stream.reject(&create, cancel_reason(error));

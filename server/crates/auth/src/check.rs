@@ -109,6 +109,13 @@ impl AuthState {
         self.check_keys(identity, key, range_end, Access::Read)
     }
 
+    /// Whether a user, or an anonymous client for `None`, may read a range now. Unlike
+    /// [`Self::check_range`], this does not depend on when the user was identified.
+    pub fn may_read(&self, user: Option<&str>, key: &[u8], range_end: &[u8]) -> bool {
+        let user = user.and_then(|name| self.user(name));
+        !self.enabled || user.is_some_and(|user| user.may_access(key, range_end, Access::Read))
+    }
+
     /// Checks write access to a key.
     ///
     /// # Errors

@@ -182,10 +182,19 @@ impl State {
         self.reader.store(Arc::new(new_reader.clone()));
         self.mirror.publish(new_reader.revision());
         self.update_size();
+        self.cancel_unauthorized_watches();
         self.hub.replace_reader(new_reader);
         // The member that sent the snapshot may not have finished its last compaction.
         self.compaction.wake();
         Ok(())
+    }
+
+    fn cancel_unauthorized_watches(&self) {
+        let auth = self.auth.state();
+        if auth.enabled {
+            self.hub
+                .cancel_unauthorized(&|user, key, range_end| auth.may_read(user, key, range_end));
+        }
     }
 
     /// Stops the background threads.
@@ -395,7 +404,9 @@ impl WrittenBatch<'_> {
             has_compaction,
             results,
         } = self;
-        state.auth.publish(auth);
+        if state.auth.publish(auth) {
+            state.cancel_unauthorized_watches();
+        }
         state.update_size();
         let may_have_grown = !committed.events.is_empty() || !committed.lease_changes.is_empty();
         if may_have_grown && !state.alarms.is_nospace() {

@@ -15,6 +15,7 @@ use metastore_store::EngineError;
 use parking_lot::MutexGuard;
 use slotmap::SlotMap;
 
+use crate::access::{MayRead, Owner, REASON_PERMISSION_DENIED};
 use crate::catch_up_queue::{CatchUpQueue, WatcherKey};
 use crate::chunk::{Chunk, ChunkBuilder, SMALL_BYTES_MAX, SharedEvents, UnsentChunks};
 use crate::cursor::Cursor;
@@ -98,6 +99,7 @@ impl WatcherState {
 pub(crate) struct Watcher {
     pub(crate) stream: StreamId,
     pub(crate) watch_id: i64,
+    owner: Owner,
     pub(crate) group: GroupKey,
     pub(crate) state: WatcherState,
     pub(crate) fragment: bool,
@@ -309,12 +311,20 @@ impl Core {
         self.push_control(stream, output);
     }
 
-    pub(crate) fn create(&mut self, stream_id: StreamId, request: &WatchCreateRequest) {
+    pub(crate) fn create(
+        &mut self,
+        stream_id: StreamId,
+        request: &WatchCreateRequest,
+        owner: Owner,
+        may_read: &MayRead<'_>,
+    ) {
         let selector = Selector::new(request);
         let rejection = if request.start_revision < 0 {
             Some(EtcdError::Compacted.text())
         } else if selector.range.is_empty() {
             Some(REASON_EMPTY_RANGE)
+        } else if !owner.may_watch(&selector.range, may_read) {
+            Some(REASON_PERMISSION_DENIED)
         } else {
             None
         };
@@ -348,6 +358,7 @@ impl Core {
         let watcher = self.watchers.insert(Watcher {
             stream: stream_id,
             watch_id,
+            owner,
             group,
             state: WatcherState::Paused {
                 next: start,
@@ -384,7 +395,23 @@ impl Core {
         }
     }
 
-    pub(crate) fn cancel(&mut self, stream_id: StreamId, watch_id: i64) {
+    /// See [`Hub::cancel_unauthorized`](crate::Hub::cancel_unauthorized).
+    pub(crate) fn cancel_unauthorized(&mut self, may_read: &MayRead<'_>) {
+        let denied: Vec<(StreamId, i64)> = self
+            .watchers
+            .values()
+            .filter(|it| {
+                !it.owner
+                    .may_watch(&self.groups[it.group].selector.range, may_read)
+            })
+            .map(|watcher| (watcher.stream, watcher.watch_id))
+            .collect();
+        for (stream, watch_id) in denied {
+            self.cancel(stream, watch_id, REASON_PERMISSION_DENIED);
+        }
+    }
+
+    pub(crate) fn cancel(&mut self, stream_id: StreamId, watch_id: i64, reason: &'static str) {
         let Some(stream) = self.streams.get_mut(&stream_id) else {
             return;
         };
@@ -397,6 +424,7 @@ impl Core {
             watch_id,
             header_revision: self.visible_revision(),
             canceled: true,
+            cancel_reason: reason.into(),
             ..WatchOutput::default()
         };
         self.push_control(stream_id, output);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use metastore_store::EngineError;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use crate::access::MayRead;
 use crate::catch_up;
 use crate::core::Core;
 use crate::event::{RevisionEvents, memory_bytes, omit_events};
@@ -91,6 +92,13 @@ impl Hub {
             }
         }
         self.shared.inbox.publish(changes, revision);
+    }
+
+    /// Cancels the watchers whose users may no longer read their ranges. Call this after
+    /// permissions have changed, and before publishing later changes. Visits all watchers.
+    pub fn cancel_unauthorized(&self, may_read: &MayRead<'_>) {
+        self.shared
+            .with_core(|core| core.cancel_unauthorized(may_read));
     }
 
     /// Delivers live changes until [`close`](Self::close). Blocks, so run it on one dedicated

@@ -1,7 +1,7 @@
 //! The watch hub: fans events out to watchers, with bounded memory for slow ones.
 //!
 //! Decides which watcher gets which event in which response, and when it gets a progress
-//! notification. Permissions and response headers are left to `api`, and there is no async runtime.
+//! notification. It knows neither roles nor response headers, and there is no async runtime.
 //! Events are not buffered for a stalled client: its watcher stores only the next revision to send,
 //! and catches up from the store once the client reads again.
 //!
@@ -20,6 +20,7 @@
 //! Everything for a stream (created, events, progress, canceled) is queued under the hub's lock, so
 //! a progress notification cannot overtake events.
 
+mod access;
 mod catch_up;
 mod catch_up_queue;
 mod chunk;
@@ -42,6 +43,7 @@ mod stream_queue;
 mod survey;
 
 pub use crate::core::{INVALID_WATCH_ID, REASON_DUPLICATE_WATCH_ID, REASON_EMPTY_RANGE};
+pub use access::MayRead;
 pub use event::{EventScan, RevisionEvents, StoredEvent};
 pub use history::{History, HistoryError};
 pub use hub::{Hub, HubStatistics};

@@ -24,7 +24,7 @@ pub struct WatchOutput {
     pub canceled: bool,
     /// If canceled by compaction, the first revision that can be watched.
     pub compact_revision: i64,
-    /// Why the watcher was rejected, or empty.
+    /// Why the watcher was rejected or canceled, or empty.
     pub cancel_reason: Cow<'static, str>,
     /// More fragments of this response follow.
     pub fragment: bool,

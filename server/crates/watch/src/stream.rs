@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 
+use crate::access::{MayRead, Owner};
 use crate::core::StreamId;
 use crate::output::WatchOutput;
 use crate::shared::Shared;
@@ -31,9 +32,23 @@ pub struct StreamControl {
 }
 
 impl StreamControl {
-    /// Handles an authorized create request. The response always has `created` set.
+    /// Handles a create request that needs no permission. The response always has `created` set.
     pub fn create(&self, request: &WatchCreateRequest) {
-        self.shared.with_core(|core| core.create(self.id, request));
+        self.shared
+            .with_core(|core| core.create(self.id, request, Owner::Member, &|_, _, _| true));
+    }
+
+    /// Like [`Self::create`], for a watcher that lasts only while `user` may read its range.
+    /// `may_read` must consult the permissions at the time of its call. A concurrent change is then
+    /// noticed either here, or by [`Hub::cancel_unauthorized`](crate::Hub::cancel_unauthorized).
+    pub fn create_for(
+        &self,
+        request: &WatchCreateRequest,
+        user: Option<Arc<str>>,
+        may_read: &MayRead<'_>,
+    ) {
+        self.shared
+            .with_core(|core| core.create(self.id, request, Owner::Client(user), may_read));
     }
 
     /// Rejects a create request, for example for lack of permission. The response has `created`,
@@ -46,7 +61,8 @@ impl StreamControl {
 
     /// Cancels a watcher. Its last response has `canceled` set. Unknown ids are ignored.
     pub fn cancel(&self, watch_id: i64) {
-        self.shared.with_core(|core| core.cancel(self.id, watch_id));
+        self.shared
+            .with_core(|core| core.cancel(self.id, watch_id, ""));
     }
 
     /// Handles a progress request. Responds with watch id -1 if all the stream's watchers are

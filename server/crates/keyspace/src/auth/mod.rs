@@ -175,14 +175,15 @@ impl AuthManager {
     }
 
     /// Makes a batch's changes visible to requests. Call this once the batch has been written to
-    /// storage.
-    pub fn publish(&self, batch: AuthBatch) {
+    /// storage. Returns whether users, roles or the auth status have changed.
+    pub fn publish(&self, batch: AuthBatch) -> bool {
         for change in batch.token_changes {
             self.apply_token_change(change);
         }
         if batch.changed {
             self.publish_state(batch.state);
         }
+        batch.changed
     }
 
     fn apply_token_change(&self, change: AppliedTokenChange) {
