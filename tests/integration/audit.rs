@@ -245,10 +245,9 @@ async fn a_client_cannot_choose_what_its_line_says() {
         let client = member.client();
         let mut log = AuditLog::skipping_earlier_lines(&member).await;
 
-        // A field with the wrong wire type is ignored, and the last value of a field wins.
+        // The last value of a field wins.
         let name = |name: String| name.encode_to_vec();
         let parts = [
-            vec![8, 0],
             name("decoy".into()),
             name("x".repeat(20_000)),
             name("role".into()),

@@ -14,7 +14,6 @@ use http_body_util::BodyExt;
 use metastore_proto::codec::{BUFFER_SETTINGS, SmallBufferCodec};
 use metastore_proto::rpc;
 use prost::Message;
-use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::{
@@ -271,29 +270,7 @@ pub fn unknown_rpc(path: &str) -> Response<ResponseBody> {
 /// `Internal`, with grpc-go's wording, if the message is malformed.
 pub fn decode<Req: Message + Default>(message: &Bytes) -> Result<Req, Status> {
     Req::decode(message.clone())
-        .or_else(|_| decode_known_fields(message))
         .map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))
-}
-
-/// Decodes as leniently as Go, which treats a field with the wrong wire type as unknown, whereas
-/// prost fails the whole message. Only used as a fallback.
-fn decode_known_fields<Req: Message + Default>(message: &Bytes) -> Result<Req, prost::DecodeError> {
-    let mut request = Req::default();
-    let mut rest = message.clone();
-    while rest.has_remaining() {
-        let field_start = rest.clone();
-        let (tag, wire_type) = decode_key(&mut rest)?;
-        skip_field(wire_type, tag, &mut rest, DecodeContext::default())?;
-        let field = field_start.slice(..field_start.len() - rest.len());
-        // A single field is itself a valid message, so decode and merge them one by one. A
-        // length-delimited field that fails to decode is a corrupt nested message.
-        match Req::decode(field.clone()) {
-            Ok(_) => request.merge(field)?,
-            Err(error) if wire_type == WireType::LengthDelimited => return Err(error),
-            Err(_) => {}
-        }
-    }
-    Ok(request)
 }
 
 #[cfg(test)]
@@ -370,19 +347,17 @@ mod tests {
     }
 
     #[test]
-    fn a_field_of_a_wrong_wire_type_counts_as_unknown() {
-        // Field 1 (key) wrongly encoded as fixed32, then a valid field 2 (value).
-        let bytes = Bytes::from_static(b"\x0d\0\0\0\0\x12\x01v");
-        assert!(PutRequest::decode(bytes.clone()).is_err());
-        let request: PutRequest = decode_known_fields(&bytes).expect("well-formed fields");
-        assert!(request.key.is_empty());
-        assert_eq!(request.value, "v");
-    }
-
-    #[test]
     fn invalid_protobuf_is_rejected() {
-        for bytes in [&b"\x08"[..], b"\x0a\x05ab", b"\xff\xff\xff\xff"] {
-            assert!(decode_known_fields::<PutRequest>(&Bytes::copy_from_slice(bytes)).is_err());
+        // Field 1 (key) wrongly encoded as fixed32, then a valid field 2 (value).
+        let wrong_wire_type = b"\x0d\0\0\0\0\x12\x01v";
+        for bytes in [
+            &b"\x08"[..],
+            b"\x0a\x05ab",
+            b"\xff\xff\xff\xff",
+            wrong_wire_type,
+        ] {
+            let status = decode::<PutRequest>(&Bytes::copy_from_slice(bytes)).unwrap_err();
+            assert_eq!(status.code(), Code::Internal);
         }
     }
 }
