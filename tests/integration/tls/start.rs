@@ -1,13 +1,16 @@
 //! Startup with TLS settings. Invalid ones must fail with etcd's error text.
 
+use std::sync::Arc;
+
 use metastore_tests::binaries::server_under_test;
-use metastore_tests::certificates::{TestCa, client_config, request};
+use metastore_tests::certificates::{TestCa, client_config, replace, request};
 use metastore_tests::{Binary, MemberBuilder};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::{Certificates, TIMEOUT};
+use crate::support::retry;
 
 /// A cipher suite that only etcd implements.
 const UNIMPLEMENTED_SUITE: &str = "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA";
@@ -197,7 +200,7 @@ async fn cipher_suites_and_tls_versions_can_be_restricted() {
             .with_root_certificates(roots)
             .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
-        std::sync::Arc::new(config)
+        Arc::new(config)
     };
 
     use rustls::crypto::aws_lc_rs::cipher_suite as suites;
@@ -214,7 +217,9 @@ async fn cipher_suites_and_tls_versions_can_be_restricted() {
 #[tokio::test]
 async fn a_post_quantum_key_exchange_is_preferred_but_not_required() {
     use rustls::crypto::aws_lc_rs::default_provider;
-    use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
+    use rustls::crypto::aws_lc_rs::kx_group::{
+        SECP256R1, SECP256R1MLKEM768, SECP384R1, SECP384R1MLKEM1024, X25519, X25519MLKEM768,
+    };
 
     let certificates = Certificates::new();
     let member = certificates.member().start().await;
@@ -228,6 +233,9 @@ async fn a_post_quantum_key_exchange_is_preferred_but_not_required() {
         (vec![X25519, SECP256R1, SECP384R1], X25519),
         (vec![SECP256R1, SECP384R1], SECP256R1),
         (vec![SECP384R1], SECP384R1),
+        (vec![SECP384R1, X25519, SECP256R1], SECP384R1),
+        (vec![SECP256R1MLKEM768], SECP256R1MLKEM768),
+        (vec![SECP384R1MLKEM1024], SECP384R1MLKEM1024),
     ] {
         let mut provider = default_provider();
         provider.kx_groups = offered;
@@ -242,13 +250,69 @@ async fn a_post_quantum_key_exchange_is_preferred_but_not_required() {
             .with_no_client_auth();
 
         let socket = TcpStream::connect(member.address()).await.unwrap();
-        let handshake = TlsConnector::from(std::sync::Arc::new(config))
-            .connect("127.0.0.1".try_into().unwrap(), socket);
+        let handshake =
+            TlsConnector::from(Arc::new(config)).connect("127.0.0.1".try_into().unwrap(), socket);
         let stream = timeout(TIMEOUT, handshake).await.unwrap().unwrap();
 
         let chosen = stream.get_ref().1.negotiated_key_exchange_group();
         assert_eq!(chosen.unwrap().name(), expected.name());
     }
+}
+
+/// Records the CAs that a server accepts, and sends no certificate.
+#[derive(Debug, Default)]
+struct CaNames(std::sync::Mutex<Vec<String>>);
+
+impl rustls::client::ResolvesClientCert for CaNames {
+    fn resolve(
+        &self,
+        subjects: &[&[u8]],
+        _: &[rustls::SignatureScheme],
+    ) -> Option<Arc<rustls::sign::CertifiedKey>> {
+        let names = subjects
+            .iter()
+            .map(|der| String::from_utf8_lossy(der).into_owned());
+        *self.0.lock().unwrap() = names.collect();
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+/// A Go client that has several certificates chooses one by these names.
+#[tokio::test]
+async fn clients_learn_the_names_of_the_current_cas() {
+    let certificates = Certificates::new();
+    let member = certificates.mtls_member().spawn();
+    let accepted_cas = async || {
+        let names = Arc::new(CaNames::default());
+        let mut config = Arc::unwrap_or_clone(client_config(&[certificates.issuer.pem()], None));
+        config.client_auth_cert_resolver = names.clone();
+        let socket = retry("a connection", TIMEOUT, || {
+            TcpStream::connect(member.address())
+        })
+        .await;
+        let handshake =
+            TlsConnector::from(Arc::new(config)).connect("127.0.0.1".try_into().unwrap(), socket);
+        handshake.await.unwrap();
+        names.0.lock().unwrap().clone()
+    };
+
+    let names = accepted_cas().await;
+    assert!(
+        matches!(&names[..], [name] if name.ends_with("test CA")),
+        "{names:?}"
+    );
+
+    let bundle = [certificates.issuer.pem(), TestCa::new("new CA").pem()].concat();
+    replace(&certificates.ca, bundle.as_bytes());
+    let names = accepted_cas().await;
+    assert!(
+        matches!(&names[..], [_, name] if name.ends_with("new CA")),
+        "{names:?}"
+    );
 }
 
 #[tokio::test]

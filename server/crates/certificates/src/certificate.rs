@@ -51,6 +51,12 @@ pub enum Usage {
 }
 
 impl Certificate {
+    /// The DER encoding of the subject.
+    #[must_use]
+    pub fn raw_subject(&self) -> &[u8] {
+        &self.raw_subject
+    }
+
     /// The DNS names among the SANs.
     pub fn dns_names(&self) -> impl Iterator<Item = &str> {
         self.names.iter().filter_map(|name| match name {

@@ -16,6 +16,7 @@ mod peer_certificate;
 mod revocation;
 mod self_signed;
 mod server;
+mod server_configs;
 mod settings;
 mod text;
 mod verifier;

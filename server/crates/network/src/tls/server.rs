@@ -11,10 +11,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use metastore_certificates::Certificate;
+use rustls::SupportedProtocolVersion;
 use rustls::crypto::CryptoProvider;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{Acceptor, ClientHello, NoClientAuth, NoServerSessionStorage};
-use rustls::{NamedGroup, ServerConfig, SupportedProtocolVersion};
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1MLKEM768, SECP384R1MLKEM1024};
+use rustls::server::Acceptor;
 use tokio::runtime::{Builder, Handle};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -22,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::identity::Identity;
 use super::revocation::RevocationList;
+use super::server_configs::{ConfigTemplate, ServerConfigs};
 use super::settings::{TlsSettings, TlsVersion, path_text};
 use super::verifier::{Verifier, with_certificate_errors};
 use super::{TlsError, addresses, cipher_suites, text};
@@ -49,32 +50,11 @@ pub struct AcceptedConnection {
 
 /// Performs server handshakes.
 pub struct ServerTls {
-    configs: Arc<Configs>,
+    configs: Arc<ServerConfigs>,
     handshake_runtime: Handle,
     revocations: Option<RevocationList>,
     endpoint: Endpoint,
     verifies_sans: bool,
-}
-
-/// Two configurations that differ only in their key exchange groups.
-///
-/// rustls prefers P-384 to X25519 and P-256, even if the client has already sent its key for one of
-/// those. Most clients without a post-quantum key exchange would then need a second round trip and
-/// a much slower curve, which they do not need with etcd. So they are not offered P-384.
-struct Configs {
-    all_groups: Arc<ServerConfig>,
-    without_p384: Arc<ServerConfig>,
-}
-
-impl Configs {
-    fn for_client(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
-        let groups = hello.named_groups().unwrap_or_default();
-        if groups.contains(&NamedGroup::X25519) || groups.contains(&NamedGroup::secp256r1) {
-            Arc::clone(&self.without_p384)
-        } else {
-            Arc::clone(&self.all_groups)
-        }
-    }
 }
 
 /// Starts a runtime for handshakes, which lives as long as the process.
@@ -95,6 +75,11 @@ fn start_handshake_runtime() -> io::Result<Handle> {
 pub(super) fn provider(settings: &TlsSettings) -> Result<Arc<CryptoProvider>, TlsError> {
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     provider.cipher_suites = cipher_suites::select(&settings.cipher_suites)?;
+    // Go enables these by default, and rustls does not. As a client, we send a key only for the
+    // first group, which must stay first.
+    provider
+        .kx_groups
+        .extend([SECP256R1MLKEM768, SECP384R1MLKEM1024]);
     Ok(Arc::new(provider))
 }
 
@@ -135,39 +120,18 @@ impl ServerTls {
         let (cert_file, key_file) = key_pair_paths(settings)?;
         let identity = Arc::new(Identity::open(cert_file, key_file)?);
 
-        let requires_certificates = settings.requires_client_certificates();
-        let verifier: Arc<dyn ClientCertVerifier> = if requires_certificates {
-            Arc::new(Verifier::open(settings)?)
-        } else {
-            Arc::new(NoClientAuth)
+        let open_verifier = || Verifier::open(settings).map(Arc::new);
+        let verifier = settings.requires_client_certificates().then(open_verifier);
+        let template = ConfigTemplate {
+            identity,
+            verifier: verifier.transpose()?,
+            provider: provider(settings)?,
+            versions: versions(settings),
+            protocols: protocols.iter().map(|it| it.as_bytes().to_vec()).collect(),
         };
-
-        let config_with = |provider: CryptoProvider| -> Result<_, TlsError> {
-            let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
-                .with_protocol_versions(&versions(settings))?
-                .with_client_cert_verifier(Arc::clone(&verifier))
-                .with_cert_resolver(identity.clone());
-            config.alpn_protocols = protocols
-                .iter()
-                .map(|protocol| protocol.as_bytes().to_vec())
-                .collect();
-            if requires_certificates {
-                // A resumed session would not check the certificate again.
-                config.session_storage = Arc::new(NoServerSessionStorage {});
-                config.send_tls13_tickets = 0;
-            }
-            Ok(Arc::new(config))
-        };
-
-        let all_groups = Arc::unwrap_or_clone(provider(settings)?);
-        let mut without_p384 = all_groups.clone();
-        (without_p384.kx_groups).retain(|group| group.name() != NamedGroup::secp384r1);
 
         Ok(Self {
-            configs: Arc::new(Configs {
-                all_groups: config_with(all_groups)?,
-                without_p384: config_with(without_p384)?,
-            }),
+            configs: Arc::new(ServerConfigs::new(template)?),
             handshake_runtime: start_handshake_runtime()
                 .map_err(|error| TlsError::Settings(error.to_string()))?,
             revocations: settings.crl_file.as_deref().map(RevocationList::new),
@@ -202,7 +166,7 @@ impl ServerTls {
         let handshake = with_certificate_errors(async move {
             let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
             let config = configs.for_client(&start.client_hello());
-            start.into_stream(config).await
+            start.into_stream(config.map_err(io::Error::other)?).await
         });
         let handshake = AbortOnDropHandle::new(self.handshake_runtime.spawn(handshake));
         let handshake = async { handshake.await? };

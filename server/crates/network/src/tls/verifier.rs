@@ -49,6 +49,9 @@ fn rejection(alert: CertificateError, reason: String) -> Error {
 /// An error that makes rustls send the `bad_certificate` alert.
 const BAD_CERTIFICATE: CertificateError = CertificateError::NotValidForName;
 
+/// The size limit of the list of accepted CAs. Java rejects a handshake message above 32 KiB.
+const CA_NAMES_BYTES_MAX: usize = 30 << 10;
+
 /// Verifies remote certificates. The CA file is reloaded when it changes.
 pub(super) struct Verifier {
     roots: Roots,
@@ -110,6 +113,14 @@ impl Verifier {
             Roots::System(LazyLock::new(TrustStore::system))
         };
         Ok(Self { roots, allowed })
+    }
+
+    /// The current contents of the CA file, if there is one.
+    pub(super) fn ca_file(&self) -> Option<Arc<TrustStore>> {
+        match &self.roots {
+            Roots::File(ca_file) => Some(ca_file.get()),
+            Roots::System(_) | Roots::None => None,
+        }
     }
 
     pub(super) fn verify_server(
@@ -198,10 +209,33 @@ impl fmt::Debug for Verifier {
     }
 }
 
-impl ClientCertVerifier for Verifier {
+/// Verifies clients, and sends them the names of the accepted CAs, by which a client that has
+/// several certificates chooses one. rustls needs a fixed list of names, so each version of the CA
+/// file needs a new value.
+#[derive(Debug)]
+pub(super) struct ClientVerifier {
+    verifier: Arc<Verifier>,
+    ca_names: Vec<DistinguishedName>,
+}
+
+impl ClientVerifier {
+    pub(super) fn new(verifier: Arc<Verifier>, cas: Option<&TrustStore>) -> Self {
+        let cas = cas.map_or(&[][..], TrustStore::certificates);
+        let subjects = || cas.iter().map(Certificate::raw_subject);
+        // An incomplete list would make some clients withhold a valid certificate.
+        let bytes: usize = subjects().map(|it| size_of::<u16>() + it.len()).sum();
+        let ca_names = if bytes <= CA_NAMES_BYTES_MAX {
+            subjects().map(|it| it.to_vec().into()).collect()
+        } else {
+            Vec::new()
+        };
+        Self { verifier, ca_names }
+    }
+}
+
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // Do not advertise the accepted CAs, because they may change at any time.
-        &[]
+        &self.ca_names
     }
 
     fn verify_client_cert(
@@ -211,6 +245,7 @@ impl ClientCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let certificate = self
+            .verifier
             .verify(leaf, intermediates, Usage::Client, now)
             .map_err(|error| {
                 let alert = match &error {
@@ -220,7 +255,7 @@ impl ClientCertVerifier for Verifier {
                 };
                 rejection(alert, verification_message(&error))
             })?;
-        self.allowed.check(&certificate)?;
+        self.verifier.allowed.check(&certificate)?;
         Ok(ClientCertVerified::assertion())
     }
 
