@@ -943,11 +943,18 @@ async fn a_cluster_that_has_cut_over_does_not_take_over_another_address() {
         member.terminate().await;
 
         let address = format!("127.0.0.1:{}", free_port());
-        let _source = std::net::TcpListener::bind(&address).unwrap();
+        let source = Member::start(Binary::Etcd).await;
+        let listener = std::net::TcpListener::bind(&address).unwrap();
         let urls = format!("http://{},http://{address}", builder.client_address());
         member.add_flag(&format!("--listen-client-urls={urls}"));
+        member.add_flag(&format!("--mirror-endpoints={}", source.endpoint()));
         member.restart().await;
         wait_for_log(&member, &["will not take it over"]).await;
+
+        // After a reboot, the member starts before etcd.
+        member.terminate().await;
+        drop((source, listener));
+        restart_and_expect_refusal(&mut member, &address).await;
     })
     .await;
 }
@@ -977,9 +984,35 @@ async fn a_cluster_that_has_never_been_a_mirror_does_not_take_over_an_address() 
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(std::net::TcpStream::connect(&address).is_err());
 
-        // An address that is free at startup is the member's own, as in the first step of a
-        // rollback.
+        // After a reboot, the member starts before etcd.
         member.terminate().await;
+        restart_and_expect_refusal(&mut member, &address).await;
+    })
+    .await;
+}
+
+async fn restart_and_expect_refusal(member: &mut Member, address: &str) {
+    member.restart().await;
+    wait_for_log(member, &["will not take it over"]).await;
+    assert!(std::net::TcpStream::connect(address).is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_keeps_its_own_address_in_the_first_step_of_a_rollback() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let builder = MemberBuilder::new(Binary::MetaStore);
+        let address = format!("127.0.0.1:{}", free_port());
+        let urls = format!("http://{},http://{address}", builder.client_address());
+        let builder = builder.flag(format!("--listen-client-urls={urls}"));
+        let mut member = builder.start().await;
+        let client = Client::new(&format!("http://{address}"));
+        retry("the address is served", MIRROR_TIMEOUT, || client.status()).await;
+
+        member.terminate().await;
+        member.add_flag(&format!(
+            "--mirror-endpoints=http://127.0.0.1:{}",
+            free_port()
+        ));
         member.restart().await;
         let client = Client::new(&format!("http://{address}"));
         retry("the address is served", MIRROR_TIMEOUT, || client.status()).await;

@@ -3,6 +3,7 @@
 //! [`start`] has the startup sequence, [`assemble`] builds the components from the configuration,
 //! and `routes` passes each request to its handler.
 
+mod address_claim;
 pub mod assemble;
 mod client_threads;
 mod discovery;

@@ -176,6 +176,8 @@ pub struct ClientSocket {
     bound_address: Option<String>,
     /// `--socket-reuse-port`.
     reuse_port: bool,
+    /// Whether a live migration would take this address over from the source cluster.
+    pub is_inheritable: bool,
     plan: EndpointPlan,
     /// Settings for accepted connections.
     pub endpoint: Arc<ClientEndpoint>,
@@ -216,7 +218,8 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
                 None
             };
 
-            let socket = if is_inherited_from_source(config, &plan) {
+            let is_inheritable = is_inheritable(config, &plan);
+            let socket = if is_inheritable && config.mirror.is_some() {
                 None
             } else {
                 Some(BoundSocket::bind(&plan.address, config.socket_reuse_port)?)
@@ -225,6 +228,7 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
                 socket,
                 bound_address: None,
                 reuse_port: config.socket_reuse_port,
+                is_inheritable,
                 endpoint: Arc::new(ClientEndpoint {
                     traffic: plan.traffic,
                     tls,
@@ -240,12 +244,11 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
 /// Whether this member takes over the address from the source cluster during a live migration. Only
 /// unadvertised client addresses are taken over, because an advertised address must be bound at
 /// startup.
-fn is_inherited_from_source(config: &Config, plan: &EndpointPlan) -> bool {
+fn is_inheritable(config: &Config, plan: &EndpointPlan) -> bool {
     let advertised = &config.advertise_client_urls;
     let is_advertised = |url: &ListenUrl| advertised.iter().any(|other| other.port == url.port);
     let is_for_clients = |url: &ListenUrl| config.listen_client_urls.contains(url);
-    config.mirror.is_some()
-        && plan.urls.iter().any(is_for_clients)
+    plan.urls.iter().any(is_for_clients)
         && !plan.urls.iter().any(is_advertised)
         && config.listen_client_urls.iter().any(is_advertised)
 }

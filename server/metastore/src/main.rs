@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode};
 
 use metastore_options::{Config, Parsed};
 use metastore_proxy::{grpc, tcp};
-use metastore_server::exit::{exit, exit_with_error};
+use metastore_server::exit::{ADDRESS_IN_USE, exit, exit_with_error, exit_with_status};
 use metastore_server::memory_budget::MemoryBudget;
 use metastore_server::run_error::RunError;
 use metastore_server::start;
@@ -87,6 +87,9 @@ fn main() -> ExitCode {
             let error = restart();
             tracing::error!(%error, "cannot restart; start this member again");
             exit(1)
+        }
+        Err(RunError::Io(error)) if error.kind() == io::ErrorKind::AddrInUse => {
+            exit_with_status(&error.to_string(), ADDRESS_IN_USE)
         }
         Err(error) => exit_with_error(&error.to_string()),
     }

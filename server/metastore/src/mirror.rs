@@ -11,11 +11,14 @@ use futures::future::join_all;
 use http::Uri;
 use metastore_client::{Credentials, DialOptions};
 use metastore_data_directory::identity::SeedMember;
+use metastore_grpc::rpc;
 use metastore_keyspace::Keyspace;
 use metastore_mirror::{Seed, SourceCluster};
 use metastore_network::tls::ClientTls;
 use metastore_options::{Config, MirrorSettings};
+use metastore_proto::etcdserverpb::{AlarmRequest, AlarmResponse};
 
+use crate::address_claim::{AddressClaim, Lineage};
 use crate::assemble;
 use crate::client_threads::ClientThreads;
 use crate::listeners::ClientSocket;
@@ -94,8 +97,7 @@ pub fn address_marker(data_directory: &Path, socket: &ClientSocket) -> PathBuf {
 /// The `marker` file records the release, so that later starts do not depend on the source.
 ///
 /// A member waits for an address only if its cluster is mirroring when this function is called, so
-/// the member must have caught up with the leader. Any other cluster may not have the data of the
-/// address's owner, for example if its data directory is left over from a trial or a rehearsal.
+/// the member must have caught up with the leader. For any other cluster, `claim` decides at once.
 ///
 /// # Errors
 /// An I/O error if the address cannot be bound or the marker cannot be written. Log it: the other
@@ -106,6 +108,7 @@ pub async fn serve_on_source_address(
     mut socket: ClientSocket,
     threads: Arc<ClientThreads>,
     marker: &Path,
+    claim: &AddressClaim,
 ) -> io::Result<()> {
     if marker.exists() {
         if socket.try_bind()? {
@@ -116,13 +119,15 @@ pub async fn serve_on_source_address(
     }
 
     if !keyspace.is_mirroring() {
-        if socket.try_bind()? {
+        let lineage = lineage(&settings, &keyspace).await;
+        if claim.try_take(lineage, || socket.try_bind())? {
             return socket.serve(&threads);
         }
         return Err(io::Error::other(format!(
-            "{} is in use, and this member will not take it over, because this cluster is not \
-             mirroring. To start a live migration, use an empty data directory. After a cutover, \
-             stop etcd, and then restart this member",
+            "{} may belong to etcd, and this member will not take it over, because this cluster is \
+             not mirroring. To start a live migration, use an empty data directory. If this \
+             cluster has the current data, stop etcd, and then restart this member without the \
+             --mirror-… options",
             socket.address()
         )));
     }
@@ -163,6 +168,29 @@ pub async fn serve_on_source_address(
             return socket.serve(&threads);
         }
         socket.unbind();
+    }
+}
+
+/// Finds out whether this cluster, which is not mirroring, has cut over from the configured source.
+async fn lineage(settings: &MirrorSettings, keyspace: &Keyspace) -> Lineage {
+    let Some(record) = keyspace.mirror().record() else {
+        return Lineage::NeverMirrored;
+    };
+    let Ok(source) = source_client(settings) else {
+        return Lineage::Unknown;
+    };
+    // The default request lists all alarms.
+    let request = AlarmRequest::default();
+    let alarms = source.invoke::<_, AlarmResponse>(&rpc::ALARM, &request);
+    let Ok(Ok(response)) = tokio::time::timeout(FAILOVER_TIMEOUT, alarms).await else {
+        return Lineage::Unknown;
+    };
+
+    let mut alarms = response.alarms.iter();
+    if alarms.any(|alarm| alarm.member_id == record.cutover_id) {
+        Lineage::Successor
+    } else {
+        Lineage::Unrelated
     }
 }
 

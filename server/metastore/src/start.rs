@@ -55,6 +55,7 @@ use rustix::fs::Mode;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
+use crate::address_claim::AddressClaim;
 use crate::client_threads::ClientThreads;
 use crate::exit::exit_with_error;
 use crate::first_start;
@@ -719,6 +720,7 @@ fn serve(
     let member = Arc::clone(member);
     let mirror_settings = config.mirror.clone();
     let data_directory = config.data_dir.clone();
+    let member_directory = config.member_dir();
     tokio::spawn(async move {
         // As in etcd's `EtcdServer.publishV3`, a member is not ready until it has published its
         // name and client URLs.
@@ -738,6 +740,7 @@ fn serve(
         member.ready.send_replace(true);
 
         for socket in client_sockets {
+            let claim = AddressClaim::new(&member_directory, &socket);
             if let Some(mirror_settings) = mirror_settings.clone()
                 && socket.is_waiting_for_address()
             {
@@ -751,6 +754,7 @@ fn serve(
                         socket,
                         threads,
                         &marker,
+                        &claim,
                     );
                     if let Err(error) = serving.await {
                         tracing::error!(%error, "failed to listen for clients");
@@ -759,6 +763,11 @@ fn serve(
                 continue;
             }
 
+            if socket.is_inheritable
+                && let Err(error) = claim.record_ownership()
+            {
+                tracing::warn!(%error, "cannot record that this member owns its client address");
+            }
             tracing::info!("ready to serve client requests");
             if let Err(error) = socket.serve(&threads) {
                 tracing::error!(%error, "failed to listen for clients");

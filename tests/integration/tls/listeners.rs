@@ -197,6 +197,11 @@ async fn socket_reuse_port_lets_two_members_share_a_port() {
         .await;
     assert!(!status.success());
     assert!(log.contains("bind: address already in use"), "{log}");
+    if server_under_test() == Binary::MetaStore {
+        let unit = include_str!("../../../server/metastore/package/metastore.service");
+        let status = status.code().unwrap();
+        assert!(unit.contains(&format!("\nRestartPreventExitStatus={status}\n")));
+    }
 }
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
