@@ -3,14 +3,18 @@
 //! Transparent to the services: requests are decompressed and responses compressed here. As in
 //! grpc-go, responses use the request's encoding.
 
+mod bounded;
+
 use http::{HeaderName, HeaderValue, Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::{CompressionEncoding, EncodeBody};
 
+use self::bounded::BoundedGzip;
 use crate::body::{RequestBody, ResponseBody};
 use crate::call::{self, Encoded, Requests};
 use crate::in_process::Responses;
+use crate::rpc;
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -42,6 +46,7 @@ where
         )));
     }
 
+    let is_watch = request.uri().path() == rpc::WATCH.path();
     let request = request.map(|body| {
         let messages = Requests::gzip(body, bytes_max);
         RequestBody::Local(Body::new(EncodeBody::new_client(
@@ -56,6 +61,9 @@ where
 
     let (mut head, body) = response.into_parts();
     head.headers.insert(ENCODING, GZIP);
+    if is_watch {
+        return Response::from_parts(head, ResponseBody::streaming(BoundedGzip::new(body)));
+    }
     let messages = Responses::new(Response::new(body));
     let gzip = Some(CompressionEncoding::Gzip);
     let body = EncodeBody::new_server(Encoded, messages, gzip, Default::default(), None);
