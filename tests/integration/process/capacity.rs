@@ -23,11 +23,13 @@ use crate::support::{
     grant, put_txn, restart_with_flag, start_watch, start_with_flags, wait_for_log,
 };
 
+mod kept_state;
+
 const MEBIBYTE: usize = 1 << 20;
 /// The errors after which clientv3 resumes a watch. A stream that is reset gets the second one.
 const RESUMABLE: [tonic::Code; 2] = [tonic::Code::Unavailable, tonic::Code::Internal];
 
-async fn start_with_budget(mebibytes: usize) -> Member {
+pub(super) async fn start_with_budget(mebibytes: usize) -> Member {
     let flag = format!("--memory-budget-bytes={}", mebibytes * MEBIBYTE);
     start_with_flags(Binary::MetaStore, &[&flag, "--bcrypt-cost=4"]).await
 }
@@ -235,7 +237,7 @@ fn txn_of_puts(count: usize, template: &pb::PutRequest) -> pb::TxnRequest {
     }
 }
 
-fn assert_growth_is_below(mebibytes: u64, member: &Member, before: u64) {
+pub(super) fn assert_growth_is_below(mebibytes: u64, member: &Member, before: u64) {
     let growth = peak_bytes(member) - before;
     assert!(growth < mebibytes << 20, "{} MiB", growth >> 20);
 }

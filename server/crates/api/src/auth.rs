@@ -22,13 +22,20 @@ use metastore_telemetry::metrics::RequestKind;
 use tonic::Status;
 
 use crate::admission::Call;
+use crate::state_limits::KeptState;
 use crate::throttle::{Resource, WriteCost};
+
+/// The length of a bcrypt hash in base64.
+const HASHED_PASSWORD_BYTES: usize = 80;
 
 /// Generates handlers that propose their request and respond with only a header.
 macro_rules! proposal_handlers {
     ($($function:ident: $variant:ident($request:ident) -> $response:ident;)*) => {
         $(pub async fn $function(call: &Call, request: $request) -> Result<$response, Status> {
             let proposal = Request::$variant(request);
+            if adds_to_roles(&proposal) {
+                call.services().check_room_for(KeptState::Users)?;
+            }
             let in_flight = call.admit_write(WriteCost::default()).await?;
             let applied = call.keyspace().propose_auth(proposal, &call.credentials).await;
             in_flight.finish(applied.is_ok());
@@ -51,6 +58,15 @@ proposal_handlers! {
         -> AuthRoleGrantPermissionResponse;
     role_revoke_permission: AuthRoleRevokePermission(AuthRoleRevokePermissionRequest)
         -> AuthRoleRevokePermissionResponse;
+}
+
+const fn adds_to_roles(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::AuthRoleAdd(_)
+            | Request::AuthRoleGrantPermission(_)
+            | Request::AuthUserGrantRole(_)
+    )
 }
 
 /// Reads users and roles linearizably and checks that the client may see them.
@@ -83,6 +99,8 @@ pub async fn authenticate(
     call: &Call,
     AuthenticateRequest { name, password }: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
+    call.services()
+        .check_room_for(KeptState::Tokens { user: &name })?;
     let _login = call.client().acquire(Resource::Logins, 1).await?;
     let (token, revision) = match call.keyspace().authenticate(&name, &password).await {
         // Avoid etcd's text for this error. clientv3 would recognize it, drop the code
@@ -108,6 +126,7 @@ pub async fn user_add(
         options,
         ..
     } = request;
+    call.services().check_room_for(KeptState::Users)?;
     let added = call
         .keyspace()
         .add_user(name, password, options, &call.credentials)
@@ -147,6 +166,10 @@ pub async fn user_change_password(
     call: &Call,
     request: AuthUserChangePasswordRequest,
 ) -> Result<AuthUserChangePasswordResponse, Status> {
+    // A real hash only replaces another one of its size, and must be accepted in an emergency.
+    if request.hashed_password.len() > HASHED_PASSWORD_BYTES {
+        call.services().check_room_for(KeptState::Users)?;
+    }
     let changed = call
         .keyspace()
         .change_password(

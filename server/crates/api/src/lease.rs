@@ -26,6 +26,7 @@ use rand::RngExt;
 use tonic::{Code, Status};
 
 use crate::admission::{Call, StreamCall};
+use crate::state_limits::KeptState;
 use crate::throttle::{Resource, WriteCost};
 
 /// Bounds how long a batch keeps the leader busy.
@@ -37,6 +38,7 @@ pub async fn grant(
 ) -> Result<LeaseGrantResponse, Status> {
     let keyspace = call.keyspace();
     keyspace.check_quota(LEASE_COST, &call.credentials).await?;
+    call.services().check_room_for(KeptState::Leases)?;
     while request.id == 0 {
         request.id = rand::rng().random::<i64>() & i64::MAX;
     }

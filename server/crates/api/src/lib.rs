@@ -32,6 +32,7 @@ mod policy;
 pub mod routes;
 mod services;
 mod snapshot;
+mod state_limits;
 mod throttle;
 mod watch;
 

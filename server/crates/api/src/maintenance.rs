@@ -23,6 +23,7 @@ use tonic::Status;
 
 use crate::admission::{Call, StreamCall};
 use crate::snapshot::snapshot_stream;
+use crate::state_limits::KeptState;
 use crate::throttle::Resource;
 
 pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
@@ -32,6 +33,9 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
         keyspace.list_alarms(request).await?
     } else {
         keyspace.check_admin(&call.credentials).await?;
+        if request.action() == AlarmAction::Activate {
+            call.services().check_room_for(KeptState::Alarms)?;
+        }
         keyspace.propose(request, &Credentials::None).await?
     };
     if request.action() == AlarmAction::Deactivate {

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use metastore_member::Member;
 use metastore_mirror::Mirror;
+use metastore_proto::error_text::EtcdError;
 use metastore_telemetry::audit::AuditLevel;
 
 use crate::early_progress::EarlyProgress;
 use crate::policy::Flags;
+use crate::state_limits::{KeptState, StateLimits};
 use crate::throttle::{Throttle, ThrottleOptions};
 
 /// Options of the services.
@@ -46,6 +48,7 @@ struct Inner {
     options: ServicesOptions,
     early_progress: Option<EarlyProgress>,
     throttle: Arc<Throttle>,
+    state_limits: StateLimits,
 }
 
 impl Services {
@@ -57,6 +60,7 @@ impl Services {
             options,
             early_progress: options.early_progress.then(EarlyProgress::default),
             throttle: Throttle::start(&options.throttle),
+            state_limits: StateLimits::default(),
         }))
     }
 
@@ -76,6 +80,12 @@ impl Services {
 
     pub(crate) fn throttle(&self) -> &Arc<Throttle> {
         &self.0.throttle
+    }
+
+    /// Checks that this member has the memory for a request that adds to `state`.
+    pub(crate) fn check_room_for(&self, state: KeptState<'_>) -> Result<(), EtcdError> {
+        let keyspace = &self.member().keyspace;
+        self.0.state_limits.check(state, keyspace, self.throttle())
     }
 
     /// The options of the services.

@@ -44,6 +44,9 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The fixed memory cost of a watch, not counting its keys.
 const WATCH_BYTES: u64 = 384;
+/// The memory cost of a watch that was cancelled by a compaction. Its ID stays in use until the
+/// client cancels it too.
+const COMPACTED_WATCH_BYTES: u64 = 64;
 /// Converting events to JSON for an HTTP client takes this many times their size.
 const CONVERSION_FACTOR: u64 = 2;
 
@@ -132,6 +135,8 @@ struct WatchMemory {
     /// The bytes reserved for each create request that has no response yet, in order.
     pending: VecDeque<u64>,
     by_watch_id: HashMap<i64, u64>,
+    /// What remains reserved for the watches that a compaction has cancelled.
+    compacted: HashMap<i64, u64>,
 }
 
 impl WatchMemory {
@@ -154,7 +159,15 @@ impl WatchMemory {
         match (created_bytes, output.canceled) {
             (Some(bytes), true) => bytes,
             (Some(bytes), false) => self.by_watch_id.insert(output.watch_id, bytes).unwrap_or(0),
-            (None, true) => self.by_watch_id.remove(&output.watch_id).unwrap_or(0),
+            (None, true) if output.compact_revision != 0 => {
+                let bytes = self.by_watch_id.remove(&output.watch_id).unwrap_or(0);
+                let kept_bytes = bytes.min(COMPACTED_WATCH_BYTES);
+                self.compacted.insert(output.watch_id, kept_bytes);
+                bytes - kept_bytes
+            }
+            (None, true) => (self.by_watch_id.remove(&output.watch_id))
+                .or_else(|| self.compacted.remove(&output.watch_id))
+                .unwrap_or(0),
             (None, false) => 0,
         }
     }

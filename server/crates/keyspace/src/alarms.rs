@@ -98,6 +98,11 @@ impl Alarms {
             .collect()
     }
 
+    /// The number of active alarms.
+    pub fn count(&self) -> usize {
+        self.current.load().len()
+    }
+
     /// Whether this alarm is raised for this member.
     pub fn is_raised(&self, alarm: AlarmType, member: MemberId) -> bool {
         self.current.load().contains(&(alarm as i32, member.0))

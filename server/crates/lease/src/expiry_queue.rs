@@ -1,7 +1,7 @@
 //! Tracks lease deadlines and finds the expired leases.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use metastore_proto::LeaseId;
@@ -165,7 +165,8 @@ struct Entry {
 pub struct ExpiryQueue {
     options: ExpiryOptions,
     is_primary: bool,
-    leases: HashMap<LeaseId, Lease>,
+    /// Not a hash table, which needs three times its memory while it grows, and never shrinks.
+    leases: BTreeMap<LeaseId, Lease>,
     /// One entry per lease while primary. Updated lazily: a renewal leaves the entry alone, and
     /// when the entry is due it is moved to the new deadline, or dropped if the lease is gone.
     expiries: BinaryHeap<Reverse<Entry>>,
@@ -185,7 +186,7 @@ impl ExpiryQueue {
         Self {
             options,
             is_primary: false,
-            leases: HashMap::new(),
+            leases: BTreeMap::new(),
             expiries: BinaryHeap::new(),
             checkpoints: BinaryHeap::new(),
             pending_revokes: 0,

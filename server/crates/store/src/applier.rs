@@ -2,7 +2,7 @@
 //! and then *publishes* the new revision, which makes it visible to readers. To bound memory, part
 //! of a large deletion is *spilled*: written to the engine before the commit.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -59,7 +59,7 @@ pub struct Applier {
     pub(crate) overlay: Overlay,
     events: Vec<RevisionEvents>,
     lease_changes: Vec<LeaseChange>,
-    leases: HashMap<i64, LeaseRecord>,
+    leases: BTreeMap<i64, LeaseRecord>,
     cache: MetadataCache,
     key_changes_bytes_max: usize,
     /// Memory used by deletions in the overlay. Past `deletion_bytes_max`, they are spilled to the
@@ -140,7 +140,7 @@ impl Applier {
     pub(crate) fn new(
         shared: Arc<Shared>,
         state: StoreState,
-        leases: HashMap<i64, LeaseRecord>,
+        leases: BTreeMap<i64, LeaseRecord>,
         options: &StoreOptions,
     ) -> Self {
         Self {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use metastore_revision_model::RecordError;
 use prost::encoding::{decode_varint, encode_varint};
 
-use crate::engine::{Engine, EngineError, Table};
+use crate::engine::{Engine, EngineError, Table, break_if};
 
 /// This row of `meta` holds a revision. Keys created up to it may name a lease without being
 /// attached to it, because that lease had expired when they were imported or mirrored.
@@ -57,6 +57,19 @@ impl LeaseRecord {
             remaining_ttl: read_varint()? as i64,
         })
     }
+}
+
+/// Visits all stored leases, without keeping their rows.
+pub(crate) fn for_each_lease(
+    engine: &dyn Engine,
+    mut visit: impl FnMut(LeaseRecord),
+) -> Result<(), EngineError> {
+    let mut result = Ok(());
+    engine.scan_rows(Table::Lease, b"", &mut |key, value| {
+        result = LeaseRecord::decode(key, value).map(&mut visit);
+        break_if(result.is_err())
+    })?;
+    Ok(result?)
 }
 
 /// The row key that attaches `key` to a lease. A lease's rows sort by key.

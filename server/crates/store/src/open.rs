@@ -1,6 +1,6 @@
 //! Opens a store.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64};
@@ -10,10 +10,10 @@ use metastore_revision_model::Revision;
 use parking_lot::{Mutex, RwLock};
 
 use crate::applier::Applier;
-use crate::engine::{EngineError, SharedEngine, Table, break_if};
+use crate::engine::{EngineError, SharedEngine, Table};
 use crate::garbage::GcState;
 use crate::key_counts::KeyCounts;
-use crate::lease_rows::LeaseRecord;
+use crate::lease_rows;
 use crate::reader::Reader;
 use crate::shared::{GC_PROGRESS_ROW, GcProgress, STATE_ROW, Shared, StoreOptions, StoreState};
 use crate::spill;
@@ -35,7 +35,10 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
     spill::roll_back(&*engine, state.revision)?;
     check_state(&engine, &state, &gc_progress)?;
     let (counts, counts_are_complete) = load_counts(&engine, state.revision)?;
-    let leases = load_leases(&engine)?;
+    let mut leases = BTreeMap::new();
+    lease_rows::for_each_lease(&*engine, |lease| {
+        leases.insert(lease.id, lease);
+    })?;
 
     let shared = Arc::new(Shared {
         engine,
@@ -111,15 +114,4 @@ fn load_counts(engine: &SharedEngine, revision: i64) -> Result<(KeyCounts, bool)
     })?;
     let is_complete = all_are_valid && !counts.is_empty();
     Ok((counts, is_complete))
-}
-
-fn load_leases(engine: &SharedEngine) -> Result<HashMap<i64, LeaseRecord>, EngineError> {
-    let mut leases = HashMap::new();
-    let mut result = Ok(None);
-    engine.scan_rows(Table::Lease, b"", &mut |key, value| {
-        result = LeaseRecord::decode(key, value).map(|lease| leases.insert(lease.id, lease));
-        break_if(result.is_err())
-    })?;
-    result?;
-    Ok(leases)
 }

@@ -642,10 +642,9 @@ impl Reader {
     /// # Errors
     /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn leases(&self) -> Result<Vec<LeaseRecord>, EngineError> {
-        let rows = self.scan_rows(Table::Lease, b"")?;
-        rows.iter()
-            .map(|(key, value)| Ok(LeaseRecord::decode(key, value)?))
-            .collect()
+        let mut leases = Vec::new();
+        lease_rows::for_each_lease(&*self.shared.engine, |lease| leases.push(lease))?;
+        Ok(leases)
     }
 
     /// The keys that are attached to a lease, in order.

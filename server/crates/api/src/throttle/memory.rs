@@ -110,19 +110,31 @@ impl ClientMemory {
             .store(left.min(self.options.client_bytes), Relaxed);
     }
 
+    /// Whether state that stays in memory, and takes `bytes` now, may grow. It may take `share` of
+    /// the client memory, but must leave the process `spare_bytes` below its hard limit. No
+    /// permit covers such state: the measurements take it from the pools when that is needed.
+    pub fn has_room_for_state(&self, bytes: u64, share: Fraction, spare_bytes: u64) -> bool {
+        if bytes >= share.of(self.options.client_bytes) {
+            return false;
+        }
+        // While the state is small, it is not what exhausts the memory.
+        bytes < self.slack() || !is_near(self.options.hard_limit_bytes, spare_bytes)
+    }
+
     /// Whether the process is close to being killed for lack of memory.
     pub fn is_near_hard_limit(&self) -> bool {
-        is_near(self.options.hard_limit_bytes)
+        is_near(self.options.hard_limit_bytes, 0)
     }
 
     /// Whether the process is close to its soft limit, which may be lower than the hard limit.
     pub fn is_near_soft_limit(&self) -> bool {
-        is_near(self.options.soft_limit_bytes)
+        is_near(self.options.soft_limit_bytes, 0)
     }
 }
 
-fn is_near(limit: u64) -> bool {
-    process::anonymous_bytes().is_some_and(|resident| resident > USABLE_SHARE.of(limit))
+fn is_near(limit: u64, more_bytes: u64) -> bool {
+    process::anonymous_bytes()
+        .is_some_and(|resident| resident + more_bytes > USABLE_SHARE.of(limit))
 }
 
 #[cfg(test)]

@@ -158,6 +158,14 @@ impl AuthManager {
         }
     }
 
+    /// The number of tokens that this member keeps. JWTs need no memory.
+    pub fn token_count(&self) -> usize {
+        match &self.tokens {
+            TokenProvider::Simple(tokens) => tokens.len(),
+            TokenProvider::Jwt(_) | TokenProvider::None => 0,
+        }
+    }
+
     /// Removes expired simple tokens.
     pub fn remove_expired_tokens(&self) {
         if let TokenProvider::Simple(tokens) = &self.tokens {
