@@ -2,12 +2,13 @@
 //! commit.
 
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::client::revision;
+use metastore_tests::client::{decode, revision};
 use metastore_tests::{Binary, Client, Cluster};
 
+use super::capacity::{assert_growth_is_below, start_with_budget};
 use super::watch_progress::watch;
-use super::with_test_timeout;
-use crate::support::{compact, put_txn};
+use super::{resident_bytes, with_test_timeout};
+use crate::support::{compact, delete, put_txn, start_watch};
 
 const KEYS: usize = 1000;
 
@@ -77,6 +78,68 @@ async fn large_deletion_is_watchable_and_durable() {
             }
         }
         cluster.assert_equal_hashes().await;
+    })
+    .await;
+}
+
+/// The previous values are larger than the member's memory. They are too few to be spilled.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn watchers_get_a_deletion_that_is_larger_than_the_memory() {
+    const VALUES: usize = 800;
+    const VALUE_BYTES: usize = 100_000;
+
+    with_test_timeout(async {
+        let mut member = start_with_budget(64).await;
+        for number in 0..VALUES {
+            let value = vec![number as u8; VALUE_BYTES];
+            member
+                .client()
+                .put(format!("k/{number:03}"), value)
+                .await
+                .unwrap();
+        }
+        // The peak memory use starts afresh.
+        member.terminate().await;
+        member.restart().await;
+
+        let mut watches = Vec::new();
+        for fragment in [false, true] {
+            let create = pb::WatchCreateRequest {
+                key: "k/".into(),
+                range_end: "k0".into(),
+                prev_kv: true,
+                fragment,
+                ..Default::default()
+            };
+            let mut client = member.client();
+            client.watch = client.watch.max_decoding_message_size(usize::MAX);
+            watches.push((start_watch(&client, create).await, fragment));
+        }
+        let before = resident_bytes(&member);
+
+        let client = member.client();
+        delete(&client, "k/", "k0").await;
+        compact(&client, client.put("k/later", "").await.unwrap()).await;
+
+        for (mut watch, may_fragment) in watches {
+            let mut events = Vec::new();
+            loop {
+                let response = watch.message().await.unwrap().unwrap();
+                assert!(!response.canceled && (may_fragment || !response.fragment));
+                events.extend(response.events);
+                if !response.fragment {
+                    break;
+                }
+            }
+            assert_eq!(events.len(), VALUES);
+            for (number, event) in events.iter().enumerate() {
+                let previous = decode(event.prev_kv.as_ref().unwrap());
+                assert!(previous.value == vec![number as u8; VALUE_BYTES]);
+            }
+            assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+        }
+        assert_growth_is_below(48, &member, before);
     })
     .await;
 }

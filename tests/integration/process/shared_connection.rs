@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use h2::RecvStream;
@@ -13,7 +14,8 @@ use prost::Message;
 use tokio::sync::Barrier;
 
 use super::bad_input::grpc_message;
-use super::with_test_timeout;
+use super::grpc_proxy::Proxy;
+use super::{with_test_timeout, within_secs};
 
 const READERS: usize = 20;
 /// Makes each list response 8 MB.
@@ -113,6 +115,43 @@ async fn an_event_is_not_blocked_by_lists_on_its_connection() {
                 "{}: {list_bytes} bytes of lists came before the event",
                 binary.name()
             );
+        }
+    })
+    .await;
+}
+
+/// All clients of the proxy share its connection to the member.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn paused_downloads_do_not_block_the_other_clients_of_the_proxy() {
+    with_test_timeout(async {
+        let member = Member::start(Binary::MetaStore).await;
+        for number in 0..6 {
+            let value = vec![0; 1_000_000];
+            member
+                .client()
+                .put(format!("{number}"), value)
+                .await
+                .unwrap();
+        }
+        let proxy = Proxy::start(Binary::MetaStore, &member.address(), &[]).await;
+
+        // Each download fills its stream's window of 2 MiB between the member and the proxy.
+        let mut downloads = Vec::new();
+        for _ in 0..3 {
+            let socket = tokio::net::TcpStream::connect(&proxy.address).await;
+            let (client, connection) = h2::client::handshake(socket.unwrap()).await.unwrap();
+            tokio::spawn(connection);
+            let path = "/etcdserverpb.Maintenance/Snapshot";
+            let (mut body, request) = call(&client, &proxy.address, path, &(), false).await;
+            body.data().await.unwrap().unwrap();
+            downloads.push((body, request));
+        }
+        let client = proxy.client();
+        for _ in 0..20 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            within_secs(10, "a put succeeds", client.put("key", ""))
+                .await
+                .unwrap();
         }
     })
     .await;
