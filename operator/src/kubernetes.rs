@@ -1,5 +1,7 @@
 //! Kubernetes API helpers: server-side apply, merge patches, drift detection and status updates.
 
+mod proxy;
+
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -15,6 +17,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
+
+pub use self::proxy::write_proxy_secret;
+pub(crate) use self::proxy::{is_proxy_secret_stale, proxy_environment};
 
 /// The delay after an error. It doubles with each further error in a row.
 const MIN_ERROR_DELAY: Duration = Duration::from_secs(1);
@@ -55,8 +60,10 @@ pub(crate) fn display_name(object: &Value) -> String {
 }
 
 /// Writes the object with server-side apply. Fields that we don't set are left to their managers.
+/// If the object's Pods need the Secret with the proxy's credentials, writes that Secret first.
 pub(crate) async fn apply(client: &Client, object: &impl Serialize) -> kube::Result<DynamicObject> {
     let object = &to_json(object);
+    write_proxy_secret(client, object, &proxy_environment()).await?;
     dynamic_api(client, object)
         .patch(
             name_of(object),

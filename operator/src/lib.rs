@@ -57,7 +57,7 @@ pub mod testing {
     pub use crate::context::Context;
     pub use crate::controller::{ErrorStreaks, contain};
     pub use crate::job_state::job_state;
-    pub use crate::kubernetes::{client_with_timeout, is_superset};
+    pub use crate::kubernetes::{client_with_timeout, is_superset, write_proxy_secret};
     pub use crate::long_calls::LongCalls;
     pub use crate::manager::{capabilities, check_crds, make_context, missing_field, start_caches};
     pub use crate::member_client::{CallError, MemberClient, TlsFiles, mirror_phase};

@@ -20,12 +20,12 @@ use kube::runtime::{Controller, watcher};
 use kube::{Client, Config};
 use metastore_operator_api::{MetaStoreCluster, names};
 use metastore_operator_core::{Action, RolloutLimiter, decide};
-use metastore_operator_resources::{Capabilities, PlatformSettings, StringMap};
+use metastore_operator_resources::{Capabilities, PlatformSettings};
 use parking_lot::Mutex;
 
 use crate::alarm_poll::AlarmPolls;
 use crate::context::{Context, Shared};
-use crate::kubernetes::{client_with_timeout, error_text, scoped_api};
+use crate::kubernetes::{client_with_timeout, error_text, proxy_environment, scoped_api};
 use crate::lease::{self, Leadership};
 use crate::long_calls::LongCalls;
 use crate::nodes::Nodes;
@@ -179,26 +179,6 @@ pub async fn make_context(
     })
 }
 
-/// Returns the operator's proxy variables. Outside Kubernetes, they say nothing about the Pods'
-/// network.
-fn proxy_environment() -> StringMap {
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    if variable("KUBERNETES_SERVICE_HOST").is_none() {
-        return StringMap::new();
-    }
-
-    let entry = |name: &str| {
-        Some((
-            name.to_owned(),
-            variable(name).or(variable(&name.to_lowercase()))?,
-        ))
-    };
-    ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"]
-        .into_iter()
-        .filter_map(entry)
-        .collect()
-}
-
 fn replica_name(settings: &Settings) -> String {
     if !settings.identity.is_empty() {
         return settings.identity.clone();
@@ -304,15 +284,23 @@ pub fn missing_field(
 /// fails, the value from `previous` is kept, because the failure does not mean that the API was
 /// removed.
 pub async fn capabilities(client: &Client, previous: Capabilities) -> Capabilities {
-    let is_api_served =
-        async |api: &str, previous: bool| match client.list_api_group_resources(api).await {
-            Ok(list) => !list.resources.is_empty(),
-            Err(kube::Error::Api(status)) if status.code == 404 => false,
-            Err(_) => previous,
-        };
+    // An API group says too little: some clusters install only the ServiceMonitor CRD, for example.
+    let is_served = async |api: &str, plural: &str, previous: bool| match client
+        .list_api_group_resources(api)
+        .await
+    {
+        Ok(list) => list.resources.iter().any(|it| it.name == plural),
+        Err(kube::Error::Api(status)) if status.code == 404 => false,
+        Err(_) => previous,
+    };
     Capabilities {
-        cert_manager: is_api_served("cert-manager.io/v1", previous.cert_manager).await,
-        prometheus: is_api_served("monitoring.coreos.com/v1", previous.prometheus).await,
+        cert_manager: is_served("cert-manager.io/v1", "certificates", previous.cert_manager).await,
+        prometheus: is_served(
+            "monitoring.coreos.com/v1",
+            "podmonitors",
+            previous.prometheus,
+        )
+        .await,
     }
 }
 

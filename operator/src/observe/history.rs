@@ -19,7 +19,7 @@ use metastore_operator_core::{HistoryObservation, HistoryReport, JobPurpose};
 use metastore_operator_resources::{Cluster, history_secrets, to_json};
 
 use crate::job_state::job_state;
-use crate::kubernetes::short_hash;
+use crate::kubernetes::{is_proxy_secret_stale, short_hash};
 use crate::waiting::detailed_waiting_reason;
 
 /// Timeout of a status request to an archiver Pod. It is short, because the archiver responds from
@@ -77,6 +77,12 @@ pub(crate) async fn observe(
         .map(|store| history_secrets(cluster, store));
     for name in secret_names.unwrap_or_default() {
         contents.push(secrets.get_opt(&name).await?.and_then(|secret| secret.data));
+    }
+    // A new hash has the Deployment applied, which writes the proxy's Secret and restarts the Pod.
+    // The proxy's password itself stays out of the hash, from which a weak one could be guessed.
+    let uses_bucket = cluster.history_store.is_some_and(|it| it.pvc.is_none());
+    if uses_bucket && is_proxy_secret_stale(&secrets, &cluster.platform.proxy_environment).await? {
+        contents.push(None);
     }
     observed.secrets_hash = short_hash(&to_json(contents));
     let test_restore = names::history_test_restore(cluster.name);

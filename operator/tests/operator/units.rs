@@ -290,6 +290,22 @@ async fn discovery_error_keeps_the_previous_capability() {
     assert_eq!((found.cert_manager, found.prometheus), (true, false));
 }
 
+#[tokio::test]
+async fn an_api_group_without_the_resource_is_no_capability() {
+    for (resources, expected) in [
+        (["servicemonitors", "issuers"], false),
+        (["podmonitors", "certificates"], true),
+    ] {
+        let resources = resources.map(
+            |name| json!({"name": name, "kind": "", "singularName": "", "namespaced": true, "verbs": []}),
+        );
+        let list = axum::Json(json!({"groupVersion": "", "resources": resources}));
+        let client = client_for(axum::Router::new().fallback(async move || list)).await;
+        let found = capabilities(&client, Capabilities::default()).await;
+        assert_eq!((found.cert_manager, found.prometheus), (expected, expected));
+    }
+}
+
 fn condition(kind: &str, status: &str, reason: &str) -> Condition {
     Condition {
         type_: kind.into(),

@@ -19,6 +19,7 @@ mod member;
 mod monitoring;
 mod parts;
 mod pod;
+mod proxy;
 mod shared;
 mod third_party;
 
@@ -36,6 +37,7 @@ pub use member::{
 pub use monitoring::has_pod_monitor;
 pub use parts::{StringMap, annotate, storage_request, string_map, to_json};
 pub use pod::BACKUP_VOLUME_DIR;
+pub use proxy::{PROXY_SECRET, proxy_secret_entries};
 pub use shared::{
     obsolete_objects, peer_alt_names, server_alt_names, shared_objects, user_certificate,
 };

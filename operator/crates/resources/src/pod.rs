@@ -15,6 +15,7 @@ use crate::parts::{
     StringMap, claim_spec, claim_volume, empty_dir_volume, env_var, mount, non_empty,
     read_only_mount, references, secret_volume, strings, to_json, volume,
 };
+use crate::proxy::proxy_variables;
 
 /// Mount path of the backup volume.
 pub const BACKUP_VOLUME_DIR: &str = "/backups";
@@ -130,7 +131,8 @@ impl PodAccess {
         if let Some(store) = store {
             access.add_store(store);
             if store.pvc.is_none() {
-                access.add_proxy(&platform.proxy_environment);
+                let proxy = proxy_variables(&platform.proxy_environment);
+                access.env_vars.extend(proxy);
             }
         }
         access.mounts.push(mount("scratch", SCRATCH_DIR));
@@ -183,24 +185,6 @@ impl PodAccess {
                 ..Default::default()
             });
         }
-    }
-
-    /// Passes the operator's proxy on. Connections to Services and members bypass it.
-    fn add_proxy(&mut self, environment: &StringMap) {
-        let proxies: Vec<_> = environment
-            .iter()
-            .filter(|(name, _)| *name != "NO_PROXY")
-            .collect();
-        if proxies.is_empty() {
-            return;
-        }
-
-        for (name, url) in proxies {
-            self.set_env(name, url);
-        }
-        let exceptions = environment.get("NO_PROXY").map(String::as_str).into_iter();
-        let exceptions: Vec<_> = exceptions.chain([".svc", ".svc.cluster.local"]).collect();
-        self.set_env("NO_PROXY", &exceptions.join(","));
     }
 
     /// Adds `<flag>=<archive location>` to the `metastore-history` flags. `namespaced_name` is

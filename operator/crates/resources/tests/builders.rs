@@ -846,7 +846,11 @@ fn environment(pod: &Value) -> Value {
 
 #[test]
 fn only_pods_that_use_a_bucket_get_the_proxy_and_the_private_ca() {
-    let proxy_environment = string_map([("HTTPS_PROXY", "http://proxy"), ("NO_PROXY", "internal")]);
+    let proxy_environment = string_map([
+        ("HTTP_PROXY", "http://user:hunter2@proxy"),
+        ("HTTPS_PROXY", "http://proxy"),
+        ("NO_PROXY", "internal"),
+    ]);
     let platform = PlatformSettings {
         proxy_environment,
         ..platform()
@@ -907,11 +911,18 @@ fn only_pods_that_use_a_bucket_get_the_proxy_and_the_private_ca() {
                 ["HTTPS_PROXY", "NO_PROXY", "AWS_CA_BUNDLE"].map(|name| environment[name].as_str());
             let expected = [
                 "http://proxy",
-                "internal,.svc,.svc.cluster.local",
+                "internal,.svc,.svc.cluster.local,169.254.169.254,169.254.170.2,169.254.170.23,\
+                 fd00:ec2::254,fd00:ec2::23,169.254.169.252,metadata.google.internal",
                 "/etc/metastore/backup-ca/ca.crt",
             ];
             assert_eq!(actual, expected.map(|value| is_bucket.then_some(value)));
             assert_eq!(pod["volumes"].to_string().contains("company-ca"), is_bucket);
+
+            let reference = json!({"key": "HTTP_PROXY", "name": "metastore-operator-proxy"});
+            let mut variables = pod["containers"][0]["env"].as_array().unwrap().iter();
+            let has_reference = variables.any(|it| it["valueFrom"]["secretKeyRef"] == reference);
+            assert_eq!(has_reference, is_bucket);
+            assert!(!pod.to_string().contains("hunter2"), "{pod}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Jobs whose Pods fail to start or to terminate.
 
-use metastore_operator::testing::job_state;
+use metastore_operator::testing::{job_state, write_proxy_secret};
 use metastore_operator_core::{JobPurpose, JobReport, JobState, VerifyReport};
 
 use super::*;
@@ -113,4 +113,33 @@ async fn job_is_retried_after_its_first_pod_fails() {
         matches!(state, JobState::Running | JobState::Waiting(_)),
         "{state:?}"
     );
+}
+
+#[tokio::test]
+async fn the_proxy_secret_is_written_only_for_pods_that_need_it() {
+    let harness = Harness::new(Server::default()).await;
+    let path = "secrets/metastore-operator-proxy";
+    let write = async |owner: &str, secret: &str, url: &str| {
+        let variable = json!({"valueFrom": {"secretKeyRef": {"name": secret}}});
+        let owner = json!({"apiVersion": "v1", "kind": "K", "name": owner, "uid": owner, "controller": true});
+        let job = json!({
+            "metadata": {"name": "j", "namespace": "n", "ownerReferences": [owner]},
+            "spec": {"template": {"spec": {"containers": [{"env": [variable]}]}}},
+        });
+        let environment = [("HTTPS_PROXY", url), ("HTTP_PROXY", "http://proxy")];
+        let environment = metastore_operator_resources::string_map(environment);
+        let written = write_proxy_secret(&harness.client, &job, &environment).await;
+        written.unwrap();
+        harness.get(path)
+    };
+
+    assert_eq!(write("a", "another", "u:1@p").await, Value::Null);
+    let secret = write("a", "metastore-operator-proxy", "u:1@p").await;
+    assert_eq!(secret["data"], json!({"HTTPS_PROXY": "dToxQHA="}));
+
+    let secret = write("b", "metastore-operator-proxy", "u:2@p").await;
+    assert_eq!(secret["data"], json!({"HTTPS_PROXY": "dToyQHA="}));
+    let owner = |name| json!({"apiVersion": "v1", "kind": "K", "name": name, "uid": name});
+    let owners = json!([owner("a"), owner("b")]);
+    assert_eq!(secret["metadata"]["ownerReferences"], owners);
 }
