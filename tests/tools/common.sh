@@ -61,11 +61,26 @@ as_root() {
   fi
 }
 
-# apt-get fails if another one is running, so scripts that run side by side take turns. It may not
-# remove a package: to install rustup, for example, it would remove the user's cargo without asking.
+# apt-get may not remove a package: to install rustup, for example, it would remove the user's cargo
+# without asking. Scripts that run side by side take turns.
 apt_get() {
-  as_root env DEBIAN_FRONTEND=noninteractive flock --close /etc/apt \
-    apt-get -qq --option APT::Get::Remove=false "$@" >/dev/null
+  as_root env DEBIAN_FRONTEND=noninteractive LC_ALL=C flock --close /etc/apt \
+    bash -c "$(declare -f retry_while_apt_is_locked); retry_while_apt_is_locked \"\$@\"" bash \
+    apt-get -qq --option APT::Get::Remove=false "$@"
+}
+
+# retry_while_apt_is_locked COMMAND…: waits up to 30 minutes for somebody else's apt, such as
+# unattended-upgrades. apt's own DPkg::Lock::Timeout does not cover the lock of `apt-get update`.
+retry_while_apt_is_locked() {
+  local errors attempt
+  for ((attempt = 0; attempt < 900; attempt++)); do
+    errors=$("$@" 2>&1 >/dev/null) && return
+    [[ $errors == *"Could not get lock"* ]] || break
+    ((attempt > 0)) || echo "waiting for another apt process: ${errors%%$'\n'*}" >&2
+    sleep 2
+  done
+  echo "$errors" >&2
+  return 1
 }
 
 # apt_install PACKAGE…: installs the packages, or else prints the command that would, and fails.
