@@ -42,6 +42,9 @@ spec:
     {{- $groups := regexReplaceAll "(?s)^.*?\ngroups:\n" (required (printf "%s is missing" .) ($.Files.Get .)) "" }}
     {{- /* Another installation must not hide the absence of this one. */}}
     {{- $groups = replace "absent(metastore_operator_leader" $leader $groups }}
+    {{- /* Other jobs, such as that of the control plane's etcd, have alerts of their own. */}}
+    {{- $groups = replace `job=~".*(etcd|metastore).*"` `job=~"metastore-etcd/.*"` $groups }}
+    {{- $groups = replace `, job!~"metastore-(operator|archiver)"` "" $groups }}
     {{- $groups | replace "runbook: docs/" (include "metastore-operator.runbook" $) | trimSuffix "\n" | nindent 2 }}
     {{- end }}
 {{- end }}
