@@ -116,6 +116,12 @@ func compareCapacity(servers []server, namePattern *regexp.Regexp) {
 		}
 		fmt.Printf("| %s | %d | %s | %.1f | %.0f | %v |\n", load.name, etcd, result, float64(metastore)/float64(etcd), peak/mebibyte, end)
 	}
+
+	for _, s := range servers {
+		if s.name == "MetaStore" {
+			checkKeptState(s, namePattern)
+		}
+	}
 }
 
 // findCapacity grows the load until a step fails. It returns the last size after which the member
