@@ -7,8 +7,9 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use metastore_operator::settings::{Command, Settings};
+use metastore_operator::settings::{AgentCommand, Command, Settings};
 use metastore_operator::{agent, format_error_chain, manager};
+use tokio::signal::unix::{SignalKind, signal};
 
 fn main() -> ExitCode {
     let settings = Settings::parse();
@@ -29,6 +30,9 @@ fn main() -> ExitCode {
 
     let outcome = runtime.block_on(async {
         match &settings.command {
+            Some(Command::Agent {
+                operation: AgentCommand::Backup,
+            }) => back_up().await,
             Some(Command::Agent { operation }) => agent::run(*operation).await,
             Some(Command::Plan {
                 namespace,
@@ -54,4 +58,17 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Runs the agent's backup. If the Pod is evicted, aborts the upload before it returns.
+async fn back_up() -> anyhow::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let outcome = tokio::select! {
+        outcome = agent::run(AgentCommand::Backup) => Some(outcome),
+        _ = terminate.recv() => None,
+        _ = interrupt.recv() => None,
+    };
+    metastore_object_stores::wait_for_uploads().await;
+    outcome.unwrap_or_else(|| Err(anyhow::anyhow!("a signal stopped the backup")))
 }

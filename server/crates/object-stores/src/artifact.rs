@@ -9,7 +9,6 @@ use std::sync::Arc;
 use age::{Decryptor, Encryptor, IdentityFile};
 use anyhow::{Context as _, anyhow, bail};
 use futures::TryStreamExt;
-use object_store::buffered::BufWriter;
 use object_store::{ObjectStore, ObjectStoreExt};
 use sha2::{Digest, Sha256};
 use tokio_util::io::{StreamReader, SyncIoBridge};
@@ -25,7 +24,8 @@ pub const COMPRESSED_SUFFIX: &str = ".zst";
 pub const ENCRYPTED_SUFFIX: &str = ".age";
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Uploads a file as an artifact. Returns the artifact's size and SHA-256.
+/// Uploads a file as an artifact. Returns the artifact's size and SHA-256. If the upload fails, or
+/// the future is dropped, its parts are removed; see [`crate::wait_for_uploads`].
 ///
 /// # Errors
 /// A missing or invalid key (fix the configuration), or an I/O or object store error (safe to
@@ -36,14 +36,10 @@ pub async fn upload(
     key: Option<String>,
     file: File,
 ) -> anyhow::Result<(u64, String)> {
-    let writer = BufWriter::new(store, name.as_str().into());
-    tokio::task::spawn_blocking(move || {
-        let output = HashingIo::new(SyncIoBridge::new(writer));
-        let mut output = write(file, &name, key.as_deref(), output)?;
-        output.inner.shutdown()?;
-        Ok(output.finalize())
+    crate::upload::upload(store, name.as_str().into(), move |output| {
+        Ok(write(file, &name, key.as_deref(), HashingIo::new(output))?.finalize())
     })
-    .await?
+    .await
 }
 
 /// Downloads an artifact and writes its decoded content to a file.
@@ -102,28 +98,47 @@ pub async fn check_key(
 /// # Errors
 /// A missing or invalid key if `name` requires one, or an I/O error. Discard the output.
 pub fn write<W: Write>(
-    snapshot: impl Read,
+    mut snapshot: impl Read,
     name: &str,
     key: Option<&str>,
     output: W,
 ) -> anyhow::Result<W> {
+    write_with(name, key, output, |plain| {
+        io::copy(&mut snapshot, plain).map(drop)
+    })
+}
+
+/// Like [`write()`], for content that `produce` writes piece by piece.
+///
+/// # Errors
+/// A missing or invalid key if `name` requires one, or an I/O error. Discard the output.
+pub fn write_with<W: Write>(
+    name: &str,
+    key: Option<&str>,
+    output: W,
+    produce: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> anyhow::Result<W> {
     let Some(name) = name.strip_suffix(ENCRYPTED_SUFFIX) else {
-        return Ok(compress(snapshot, name, output)?);
+        return Ok(compress(name, output, produce)?);
     };
     let recipients = identities(key)?.to_recipients()?;
     let recipients = recipients.iter().map(|recipient| recipient.as_ref() as _);
     let output = Encryptor::with_recipients(recipients)?.wrap_output(output)?;
-    Ok(compress(snapshot, name, output)?.finish()?)
+    Ok(compress(name, output, produce)?.finish()?)
 }
 
-fn compress<W: Write>(mut snapshot: impl Read, name: &str, mut output: W) -> io::Result<W> {
+fn compress<W: Write>(
+    name: &str,
+    mut output: W,
+    produce: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<W> {
     if !name.ends_with(COMPRESSED_SUFFIX) {
-        io::copy(&mut snapshot, &mut output)?;
+        produce(&mut output)?;
         return Ok(output);
     }
     let mut encoder = zstd::Encoder::new(output, zstd::DEFAULT_COMPRESSION_LEVEL)?;
     encoder.include_checksum(true)?;
-    io::copy(&mut snapshot, &mut encoder)?;
+    produce(&mut encoder)?;
     encoder.finish()
 }
 
@@ -138,11 +153,23 @@ pub fn read(
     key: Option<&str>,
     snapshot: &mut impl Write,
 ) -> anyhow::Result<()> {
+    io::copy(&mut reader(artifact, name, key)?, snapshot)?;
+    Ok(())
+}
+
+/// Returns a reader of an artifact's decoded content. Damage may go unnoticed until its end is read.
+///
+/// # Errors
+/// [`WrongDecryptionKey`], a missing or invalid key, a corrupt header, or an I/O error.
+pub fn reader<'a>(
+    artifact: impl BufRead + 'a,
+    name: &str,
+    key: Option<&str>,
+) -> anyhow::Result<Box<dyn Read + 'a>> {
     let Some(name) = name.strip_suffix(ENCRYPTED_SUFFIX) else {
-        return Ok(decompress(artifact, name, snapshot)?);
+        return Ok(decompress(artifact, name)?);
     };
-    let decrypted = decrypt(artifact, key)?;
-    Ok(decompress(BufReader::new(decrypted), name, snapshot)?)
+    Ok(decompress(BufReader::new(decrypt(artifact, key)?), name)?)
 }
 
 fn decrypt<R: BufRead>(artifact: R, key: Option<&str>) -> anyhow::Result<impl Read + use<R>> {
@@ -153,13 +180,12 @@ fn decrypt<R: BufRead>(artifact: R, key: Option<&str>) -> anyhow::Result<impl Re
         .context(WrongDecryptionKey)
 }
 
-fn decompress(mut artifact: impl BufRead, name: &str, snapshot: &mut impl Write) -> io::Result<()> {
-    if name.ends_with(COMPRESSED_SUFFIX) {
-        io::copy(&mut zstd::Decoder::with_buffer(artifact)?, snapshot)?
+fn decompress<'a>(artifact: impl BufRead + 'a, name: &str) -> io::Result<Box<dyn Read + 'a>> {
+    Ok(if name.ends_with(COMPRESSED_SUFFIX) {
+        Box::new(zstd::Decoder::with_buffer(artifact)?)
     } else {
-        io::copy(&mut artifact, snapshot)?
-    };
-    Ok(())
+        Box::new(artifact)
+    })
 }
 
 fn identities(key: Option<&str>) -> anyhow::Result<IdentityFile<age::NoCallbacks>> {

@@ -4,6 +4,10 @@
 pub mod artifact;
 #[cfg(test)]
 mod artifact_tests;
+mod connector;
+mod probe;
+mod s3;
+mod upload;
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -11,18 +15,15 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
-use object_store::{Certificate, ClientConfigKey, ClientOptions, ObjectStore};
+use object_store::{Certificate, ClientOptions, ObjectStore};
 
-/// By default, `object_store` limits a whole request to 30 s, which is too short for a large
-/// download. These settings raise that limit, and detect stalled connections with a read timeout
-/// instead.
-const TIMEOUTS: [(ClientConfigKey, &str); 2] = [
-    (ClientConfigKey::Timeout, "24h"),
-    (ClientConfigKey::ReadTimeout, "60s"),
-];
+use crate::connector::{Connector, is_http};
+pub use crate::probe::{check_overwrite, has_conditional_create};
+use crate::s3::S3;
+pub use crate::upload::wait_for_uploads;
 
 /// The storage provider.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -182,9 +183,7 @@ impl<'a> Location<'a> {
                 for (key, value) in self.variables("GOOGLE_")? {
                     builder = builder.with_config(key, value);
                 }
-                for (key, value) in TIMEOUTS {
-                    builder = builder.with_config(GoogleConfigKey::Client(key), value);
-                }
+                let builder = builder.with_http_connector(Connector::default());
                 Arc::new(builder.with_bucket_name(self.bucket).build()?)
             }
             Service::Azure => self.open_azure()?,
@@ -204,7 +203,7 @@ impl<'a> Location<'a> {
     }
 
     fn open_s3(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
-        use AmazonS3ConfigKey::{Bucket, Client, Endpoint, Region};
+        use AmazonS3ConfigKey::{Bucket, Endpoint, Region};
         let settings = [
             (Bucket, self.bucket),
             (Region, self.region),
@@ -219,21 +218,16 @@ impl<'a> Location<'a> {
             builder = builder.with_config(key, value);
         }
 
-        let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
-        for (key, value) in settings
-            .into_iter()
-            .filter(|(_, value)| !value.is_empty())
-            .chain(timeouts)
-        {
+        for (key, value) in settings.into_iter().filter(|(_, value)| !value.is_empty()) {
             builder = builder.with_config(key, value);
         }
 
-        let is_http = is_http(builder.get_config_value(&Endpoint))?;
-        Ok(Arc::new(builder.with_allow_http(is_http).build()?))
+        let builder = builder.with_http_connector(Connector::default());
+        Ok(Arc::new(S3::new(builder, self.bucket)?))
     }
 
     fn open_azure(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
-        use AzureConfigKey::{AccountName, Client, Endpoint};
+        use AzureConfigKey::{AccountName, Endpoint};
         let settings = [(AccountName, self.account), (Endpoint, self.endpoint)];
         let mut builder = if self.has_key() {
             MicrosoftAzureBuilder::new()
@@ -244,12 +238,7 @@ impl<'a> Location<'a> {
             builder = builder.with_config(key, value);
         }
 
-        let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
-        for (key, value) in settings
-            .into_iter()
-            .filter(|(_, value)| !value.is_empty())
-            .chain(timeouts)
-        {
+        for (key, value) in settings.into_iter().filter(|(_, value)| !value.is_empty()) {
             builder = builder.with_config(key, value);
         }
 
@@ -257,19 +246,10 @@ impl<'a> Location<'a> {
         Ok(Arc::new(
             builder
                 .with_allow_http(is_http)
+                .with_http_connector(Connector::default())
                 .with_container_name(self.bucket)
                 .build()?,
         ))
-    }
-}
-
-/// Whether an endpoint uses plain HTTP. Fails if it uses neither HTTP nor HTTPS.
-fn is_http(url: Option<String>) -> anyhow::Result<bool> {
-    match url {
-        Some(url) if !url.starts_with("http://") && !url.starts_with("https://") => {
-            bail!("the object store endpoint {url} must begin with https:// or http://")
-        }
-        url => Ok(url.is_some_and(|url| url.starts_with("http://"))),
     }
 }
 
