@@ -23,6 +23,7 @@ use crate::support::{self, KillOnDrop};
 mod archiver;
 mod export;
 mod incidents;
+mod mass_deletion;
 mod previous;
 mod show;
 mod undo;

@@ -71,8 +71,8 @@ pub struct Flags {
     /// changes. If the cluster compacts them in the meantime, the archive gets a gap
     #[arg(long, default_value_t = 2 << 30, value_name = "BYTES")]
     spool_bytes: u64,
-    /// Size of the cache of current values. If all keys and values fit, the archiver watches
-    /// without prev_kv, which reduces the load on the cluster. 0 disables the cache
+    /// Size of the cache of current values. When a key changes, the archiver reads its previous
+    /// value from the cluster unless it is cached. 0 disables the cache
     #[arg(long, default_value_t = 128 << 20, value_name = "BYTES")]
     cache_bytes: usize,
     /// Serve /metrics, /status and /healthz at this address, without TLS. These endpoints expose
@@ -185,16 +185,19 @@ pub async fn run(
     let runtime = Handle::current();
     let maintainer = archiver.clone();
     let server = archiver.clone();
-    let maintenance = tokio::spawn(async move { maintain::run(&maintainer).await });
+    let mut maintenance = tokio::spawn(async move { maintain::run(&maintainer).await });
     let service = tokio::task::spawn_blocking(move || {
         runtime.block_on(serve::run(&server, &endpoints, &options))
     });
     tokio::select! {
         () = record_and_upload(&archiver, &stop) => {}
         () = deadline => {}
-        result = maintenance => result?,
+        result = &mut maintenance => result?,
         result = service => result?,
     }
+    // Leave no parts of a snapshot in the bucket.
+    maintenance.abort();
+    metastore_object_stores::wait_for_uploads().await;
     Ok(())
 }
 

@@ -1,6 +1,8 @@
 //! The files of an archive: their names, and how they are read and written.
 //! `docs/reference/formats/history.md` describes them.
 
+mod codec;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -8,8 +10,8 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use metastore_object_stores::artifact::{self, COMPRESSED_SUFFIX, ENCRYPTED_SUFFIX};
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
-use prost::Message;
+use metastore_object_stores::{check_overwrite, has_conditional_create};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -243,13 +245,13 @@ impl Bucket {
     }
 
     /// Whether the object store supports conditional creates, which are required to run two
-    /// archivers.
+    /// archivers. Fails if it does not permit overwriting, which `heartbeat.json` needs: the archiver
+    /// should say so when it starts, and not stop at its second heartbeat.
     pub async fn has_conditional_create(&self) -> anyhow::Result<bool> {
-        let content = Bytes::from_static(b"metastore-history archive writes here\n");
-        let create = || self.create("README", content.clone());
-        // Creating a file that already exists must fail. The first call may be the one that creates
-        // it.
-        Ok(!create().await? || !create().await?)
+        let path = "README".into();
+        let content = PutPayload::from_static(b"metastore-history archive writes here\n");
+        check_overwrite(&*self.store, &path, content.clone()).await?;
+        has_conditional_create(&*self.store, &path, content).await
     }
 
     /// Returns the numbers of the timelines, oldest first.
@@ -301,8 +303,8 @@ pub fn extension(age_key: Option<&str>) -> String {
 /// Compresses and encrypts a file.
 pub fn encode(history: &History, age_key: Option<&str>) -> anyhow::Result<Bytes> {
     tokio::task::block_in_place(|| {
-        let plain = history.encode_to_vec();
-        Ok(artifact::write(plain.as_slice(), &extension(age_key), age_key, Vec::new())?.into())
+        let write = |plain: &mut dyn std::io::Write| codec::write(history, plain);
+        Ok(artifact::write_with(&extension(age_key), age_key, Vec::new(), write)?.into())
     })
 }
 
@@ -316,9 +318,7 @@ pub fn decode(name: &str, encoded: &[u8], age_key: Option<&str>) -> anyhow::Resu
         bail!("the archive is encrypted; use --age-key-file");
     }
     let history = tokio::task::block_in_place(|| {
-        let mut plain = Vec::new();
-        artifact::read(encoded, name, age_key, &mut plain)?;
-        let history = History::decode(Bytes::from(plain))?;
+        let history = codec::read(artifact::reader(encoded, name, age_key)?)?;
         anyhow::ensure!(history.base.revision > 0, "the file is empty");
         Ok(history)
     });

@@ -1,6 +1,11 @@
 //! A client for the live MetaStore or etcd cluster.
 
+mod cache;
+mod previous;
+mod watch;
+
 use std::io::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -9,38 +14,39 @@ use futures::{StreamExt, TryStreamExt, stream};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use metastore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use metastore_proto::etcdserverpb::watch_client::WatchClient;
-use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::{
     AuthStatusRequest, AuthStatusResponse, Compare, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader,
-    SnapshotRequest, TxnRequest, TxnResponse, WatchCreateRequest, WatchProgressRequest,
-    WatchRequest, WatchResponse, request_op,
+    SnapshotRequest, TxnRequest, TxnResponse, request_op,
 };
 use metastore_proto::retry::is_member_unavailable;
 use metastore_proto::rpc::{self, Rpc};
-use metastore_proto::{EncodedKeyValue, KeyValue, WATCH_BATCH_EVENTS_KEY};
+use metastore_proto::{EncodedKeyValue, KeyValue};
 use metastore_revision_model::{KeyRange, RangeEnd};
+use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
-use tonic::metadata::MetadataValue;
-use tonic::{Request, Status, Streaming};
+use tokio::time::timeout;
+use tonic::Status;
 
-use crate::format::{Event, History, Position, PrevKvBudget};
+pub use self::cache::{PrevKvCache, cached_bytes};
+pub use self::previous::PrevKvWatch;
+use self::watch::TimedOut;
+pub use self::watch::{LastProgress, Watch};
+use crate::format::{Event, History, Position, unpack};
 use crate::selection::{Selection, State, Subject, deep_copy, prefix_range};
 
 /// A call fails if the cluster sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for watching a revision that may have no events. etcd serves lagging watches every 100
-/// ms.
-const EMPTY_REVISION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval between a watch's progress requests.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
+/// The size of the cache of previous values during a replay.
+const REPLAY_CACHE_BYTES: usize = 64 << 20;
 /// Page sizes of scans without and with values. They are large, because the member counts all
 /// remaining keys for each page.
 const KEYS_PAGE_SIZE: i64 = 20_000;
 const VALUES_PAGE_SIZE: i64 = 1000;
+/// A Range request has no byte limit. A scan with values therefore begins with a small page, and
+/// sizes each further page so that values like the last ones would fill `PAGE_BYTES`.
+const FIRST_PAGE_SIZE: i64 = 16;
+const PAGE_BYTES: usize = 8 << 20;
 /// Above this many keys, a range scan replaces point reads.
 const POINT_READS_MAX: usize = 2000;
 /// How many times a transaction is sent if its response is lost.
@@ -221,14 +227,20 @@ impl Cluster {
         self.paginate(request, visit).await
     }
 
-    /// Paginates a Range request until `visit` returns false.
+    /// Paginates a Range request until `visit` returns false. Its limit is the largest page size.
     pub async fn paginate(
         &self,
         mut request: RangeRequest,
         mut visit: impl FnMut(KeyValue) -> bool,
     ) -> anyhow::Result<()> {
+        let limit_max = request.limit;
+        if !request.keys_only {
+            request.limit = limit_max.min(FIRST_PAGE_SIZE);
+        }
         loop {
             let page = self.range(&request).await?;
+            let fitting = (page.kvs.len() * PAGE_BYTES / page.encoded_len().max(1)) as i64;
+            request.limit = fitting.min(request.limit * 4).clamp(1, limit_max);
             for pair in &page.kvs {
                 let pair = pair.decode()?;
                 request.key = [&pair.key[..], b"\0"].concat().into();
@@ -352,18 +364,15 @@ impl Cluster {
         let mut events = Vec::new();
         if revision > 1 {
             let may_be_empty = self.try_header_at(&all_keys, revision - 1).await?.is_none();
-            let mut watch = self.watch_with(&all_keys, revision, false).await?;
-            let limit = if may_be_empty {
-                EMPTY_REVISION_TIMEOUT
-            } else {
-                IDLE_TIMEOUT
-            };
-            match timeout(limit, watch.next()).await {
-                Ok(Ok(first)) => events = first,
-                Ok(Err(error)) if error.is::<Compacted>() => return Ok(None),
-                Ok(Err(error)) => return Err(error),
-                Err(_) if may_be_empty => {}
-                Err(_) => bail!("the cluster has not sent revision {revision}"),
+            let mut watch = Watch::open(self, &all_keys, revision).await?;
+            match watch.next(Some(revision)).await {
+                Ok(Some(first)) => events = first,
+                Ok(None) if may_be_empty => {}
+                Ok(None) => bail!("the cluster has not sent revision {revision}"),
+                Err(error) if error.is::<Compacted>() => return Ok(None),
+                // A gRPC proxy does not respond to progress requests.
+                Err(error) if error.is::<TimedOut>() && may_be_empty => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(Some(Position::from_events(
@@ -385,23 +394,17 @@ impl Cluster {
         let last = archived.last_revision();
         let mut next = archived.base.revision + 1;
         // Start one revision early, because events at the compact revision may be incomplete.
-        let mut watch = self
-            .watch_with(&all_keys, archived.base.revision, false)
-            .await?;
+        let mut watch = Watch::open(self, &all_keys, archived.base.revision).await?;
 
         while next <= last {
-            match timeout(IDLE_TIMEOUT, watch.next())
-                .await
-                .context("the watch timed out")?
-            {
-                Ok(events) => {
-                    let end = events.last().map_or(last, Event::revision).min(last);
-                    let is_compared = |event: &&Event| (next..=end).contains(&event.revision());
-                    let expected = archived
-                        .events()
-                        .filter(is_compared)
-                        .map(|event| &event.pair);
-                    if !expected.eq(events.iter().filter(is_compared).map(|event| &event.pair)) {
+            match watch.next(Some(last)).await {
+                Ok(None) => bail!("the cluster has not sent revision {next}"),
+                Ok(Some(entries)) => {
+                    let end = entries.last().map_or(last, Event::revision).min(last);
+                    let is_compared = |entry: &&Event| (next..=end).contains(&entry.revision());
+                    let expected = unpack(archived.entries().filter(is_compared).cloned());
+                    let actual = unpack(entries.iter().filter(is_compared).cloned());
+                    if !expected.map(|it| it.pair).eq(actual.map(|it| it.pair)) {
                         return Ok(true);
                     }
                     next = end + 1;
@@ -411,57 +414,11 @@ impl Cluster {
                         return Err(error);
                     };
                     next = compact_revision + 1;
-                    watch = self.watch_with(&all_keys, next, false).await?;
+                    watch = Watch::open(self, &all_keys, next).await?;
                 }
             }
         }
         Ok(false)
-    }
-
-    /// Watches a range starting at a revision, with previous values.
-    pub async fn watch(&self, range: &KeyRange, start_revision: i64) -> anyhow::Result<Watch> {
-        self.watch_with(range, start_revision, true).await
-    }
-
-    /// Like [`Self::watch`], but previous values are optional.
-    pub async fn watch_with(
-        &self,
-        range: &KeyRange,
-        start_revision: i64,
-        has_prev_kv: bool,
-    ) -> anyhow::Result<Watch> {
-        // Refresh an expired auth token with a unary call; a watch stream cannot do that.
-        self.header(range).await?;
-
-        let create = WatchRequest::create(WatchCreateRequest {
-            key: range.start.clone(),
-            range_end: range_end(range),
-            start_revision,
-            prev_kv: has_prev_kv,
-            fragment: true,
-            ..WatchCreateRequest::default()
-        });
-
-        let (requests, mut queue) = mpsc::channel(1);
-        let later_requests = stream::poll_fn(move |context| queue.poll_recv(context));
-        let mut client = WatchClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
-        let mut request = Request::new(stream::iter([create]).chain(later_requests));
-        request
-            .metadata_mut()
-            .insert(WATCH_BATCH_EVENTS_KEY, MetadataValue::from_static("true"));
-
-        let responses = with_timeout(client.watch(request)).await?;
-        let responses = responses.into_inner();
-        let received_at = Instant::now();
-        Ok(Watch {
-            responses,
-            requests,
-            has_prev_kv,
-            fragments: Vec::new(),
-            budget: PrevKvBudget::default(),
-            received_at,
-            progress_revision: 0,
-        })
     }
 
     /// Passes the past events in `range` to `visit`, one revision at a time. Starts at
@@ -474,38 +431,33 @@ impl Cluster {
         mut visit: impl FnMut(&[Event]),
     ) -> anyhow::Result<i64> {
         let newest = self.header(range).await?.revision;
-        let mut watch = self.watch(range, first_revision).await?;
-        let mut last = first_revision - 1;
+        let open = async |revision| {
+            let watch = Watch::open(self, range, revision).await?;
+            let cache = Mutex::new(PrevKvCache::new(REPLAY_CACHE_BYTES, false));
+            anyhow::Ok(PrevKvWatch::new(self, watch, Arc::new(cache)))
+        };
+        let mut watch = open(first_revision).await?;
+        let mut has_visited = false;
 
-        while last.max(watch.progress_revision) < newest {
-            match timeout(PROGRESS_INTERVAL, watch.next()).await {
-                Ok(Ok(events)) => {
+        loop {
+            match watch.next(Some(newest)).await {
+                Ok(None) => return Ok(first_revision),
+                Ok(Some(entries)) => {
+                    let events: Vec<_> = unpack(entries).collect();
                     events
                         .chunk_by(|a, b| a.revision() == b.revision())
                         .for_each(&mut visit);
-                    last = events.last().map_or(last, Event::revision);
+                    has_visited = true;
                 }
-                Ok(Err(error)) => match error.downcast_ref() {
-                    Some(Compacted(compact_revision)) if last < first_revision => {
+                Err(error) => match error.downcast_ref() {
+                    Some(Compacted(compact_revision)) if !has_visited => {
                         first_revision = *compact_revision;
-                        last = compact_revision - 1;
-                        watch = self.watch(range, first_revision).await?;
+                        watch = open(first_revision).await?;
                     }
                     _ => return Err(error),
                 },
-                Err(_) if watch.has_timed_out() => {
-                    bail!("the watch has sent nothing for {IDLE_TIMEOUT:?}")
-                }
-                // A member responds to a progress request only after it has sent all events.
-                Err(_) => {
-                    let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
-                    let _ = watch.requests.try_send(WatchRequest {
-                        request_union: Some(request),
-                    });
-                }
             }
         }
-        Ok(first_revision)
     }
 
     pub async fn save_snapshot(&self, mut file: &std::fs::File) -> anyhow::Result<()> {
@@ -518,79 +470,5 @@ impl Cluster {
             tokio::task::block_in_place(|| file.write_all(&part.blob))?;
         }
         Ok(())
-    }
-}
-
-/// A watch stream. Dropping it cancels the watch.
-pub struct Watch {
-    responses: Streaming<WatchResponse>,
-    requests: mpsc::Sender<WatchRequest>,
-    /// Whether the member sends previous values.
-    pub has_prev_kv: bool,
-    fragments: Vec<Event>,
-    budget: PrevKvBudget,
-    /// When the last response arrived.
-    pub received_at: Instant,
-    /// The member has reported that it has sent all events up to this revision.
-    progress_revision: i64,
-}
-
-impl Watch {
-    fn has_timed_out(&self) -> bool {
-        self.received_at.elapsed() > IDLE_TIMEOUT
-    }
-
-    /// Waits for the next events. Never splits a revision. Cancel safe.
-    ///
-    /// # Errors
-    /// [`Compacted`] if the watch has fallen behind a compaction, and [`RpcError`] if the stream
-    /// fails. Open a new watch after either.
-    pub async fn next(&mut self) -> anyhow::Result<Vec<Event>> {
-        loop {
-            let response = self.responses.message().await.map_err(RpcError)?;
-            let response = response.context("the member closed the watch")?;
-            self.received_at = Instant::now();
-
-            if response.compact_revision > 0 {
-                bail!(Compacted(response.compact_revision));
-            }
-            if response.canceled {
-                bail!(
-                    "the member has cancelled the watch: {}",
-                    response.cancel_reason
-                );
-            }
-            if response.events.is_empty() && !response.created {
-                self.progress_revision = response.header.unwrap_or_default().revision;
-            }
-
-            for event in response.events {
-                let mut event = Event {
-                    is_deletion: event.r#type != 0,
-                    pair: event.kv.unwrap_or_default().decode()?,
-                    previous: event
-                        .prev_kv
-                        .as_ref()
-                        .map(EncodedKeyValue::decode)
-                        .transpose()?,
-                };
-                self.budget.apply(&mut event);
-                self.fragments.push(event);
-            }
-
-            // The next fragment may continue the last revision.
-            let partial_revision = if response.fragment {
-                self.fragments.last().map(Event::revision)
-            } else {
-                None
-            };
-            let ready_count = self
-                .fragments
-                .partition_point(|event| Some(event.revision()) != partial_revision);
-            if ready_count > 0 {
-                let rest = self.fragments.split_off(ready_count);
-                return Ok(std::mem::replace(&mut self.fragments, rest));
-            }
-        }
     }
 }

@@ -1,10 +1,14 @@
 //! The format of a change file, which holds consecutive revisions in an archive. `history.proto`
 //! documents the fields.
 
+mod packed;
+
 use metastore_proto::KeyValue;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+
+pub use self::packed::{Packer, encoded_block, unpack};
 
 /// The previous values of one revision are kept up to this size.
 const PREVIOUS_BYTES_MAX: usize = 8 << 20;
@@ -33,6 +37,7 @@ pub struct Changes {
     pub after_ms: i64,
     #[prost(int64, tag = "2")]
     pub until_ms: i64,
+    /// In memory, these are [entries](packed): call [`unpack`] before looking at keys or values.
     #[prost(message, repeated, tag = "3")]
     pub events: Vec<Event>,
 }
@@ -70,14 +75,14 @@ pub struct Position {
 }
 
 impl Position {
-    /// Returns the position of a revision. `events` must include all events of that revision.
+    /// Returns the position of a revision. `entries` must include all of that revision.
     pub fn from_events<'a>(
         cluster_id: u64,
         revision: i64,
-        events: impl Iterator<Item = &'a Event>,
+        entries: impl Iterator<Item = &'a Event>,
     ) -> Self {
         let mut hash = Sha256::new();
-        for event in events.filter(|event| event.revision() == revision) {
+        for event in unpack(entries.filter(|it| it.revision() == revision).cloned()) {
             hash.update(event.pair.encode_length_delimited_to_vec());
         }
         let digest = hash.finalize()[..8]
@@ -96,6 +101,11 @@ impl Event {
         self.pair.mod_revision
     }
 
+    /// Returns the approximate memory that the event takes.
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.encoded_len()
+    }
+
     /// Whether the key had a previous value that a compaction or [`PrevKvBudget`] has removed.
     pub fn is_missing_previous(&self) -> bool {
         self.previous.is_none() && (self.is_deletion || self.pair.version > 1)
@@ -111,6 +121,11 @@ pub struct PrevKvBudget {
 }
 
 impl PrevKvBudget {
+    /// Whether the event's previous value would be removed, whatever its size.
+    pub fn excludes(&self, event: &Event) -> bool {
+        event.is_deletion && self.revision == event.revision() && self.bytes > PREVIOUS_BYTES_MAX
+    }
+
     pub fn apply(&mut self, event: &mut Event) {
         if self.revision != event.revision() {
             *self = Self {
@@ -119,27 +134,25 @@ impl PrevKvBudget {
             };
         }
         self.bytes += event.previous.as_ref().map_or(0, Message::encoded_len);
-        if self.bytes > PREVIOUS_BYTES_MAX && event.is_deletion {
+        if self.excludes(event) {
             event.previous = None;
-            // Copy the key, because a slice of the watch response would keep the whole response in
-            // memory.
-            event.pair = KeyValue {
-                key: bytes::Bytes::copy_from_slice(&event.pair.key),
-                mod_revision: self.revision,
-                ..KeyValue::default()
-            };
         }
     }
 }
 
 impl History {
-    pub fn events(&self) -> impl DoubleEndedIterator<Item = &Event> {
+    pub fn events(&self) -> impl Iterator<Item = Event> {
+        unpack(self.entries().cloned())
+    }
+
+    /// Returns the events without unpacking them.
+    pub fn entries(&self) -> impl DoubleEndedIterator<Item = &Event> {
         self.changes.iter().flat_map(|changes| &changes.events)
     }
 
     /// Returns the last revision, or the base revision if the file is empty.
     pub fn last_revision(&self) -> i64 {
-        self.events()
+        self.entries()
             .next_back()
             .map_or(self.base.revision, Event::revision)
     }
@@ -155,7 +168,7 @@ impl History {
             return Some(self.base);
         }
         let is_in_file = (self.base.revision..=self.last_revision()).contains(&revision);
-        is_in_file.then(|| Position::from_events(self.base.cluster_id, revision, self.events()))
+        is_in_file.then(|| Position::from_events(self.base.cluster_id, revision, self.entries()))
     }
 
     /// Removes the changes up to and including `revision`. Does nothing if `revision` is outside

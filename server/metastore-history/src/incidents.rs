@@ -172,6 +172,10 @@ pub async fn run(
         .flatten()
         .chain(coverage.gaps)
         .for_each(|note| eprintln!("{note}"));
+    anyhow::ensure!(
+        !coverage.has_damage,
+        "the list is incomplete: files are damaged or missing"
+    );
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::audit::{AUDIT_TOLERANCE_MS, AuditLog};
 use crate::clock::{RevisionClock, RevisionTime};
 use crate::cluster::Cluster;
-use crate::format::{Event, History};
+use crate::format::{Event, History, unpack};
 use crate::incident::DIRECT_WRITE;
 use crate::kubernetes::{FieldManager, Object, Time};
 use crate::past::search_range;
@@ -173,7 +173,8 @@ impl Printer<'_> {
                     .iter()
                     .filter(|changes| changes.until_ms >= since_ms)
                 {
-                    for events in changes.events.chunk_by(|a, b| a.revision() == b.revision()) {
+                    let events: Vec<_> = unpack(changes.events.iter().cloned()).collect();
+                    for events in events.chunk_by(|a, b| a.revision() == b.revision()) {
                         self.print(events, Some(changes.until_ms));
                     }
                 }

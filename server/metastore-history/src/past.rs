@@ -808,7 +808,7 @@ impl RestorePointSearch<'_> {
                     saved.base.cluster_id == cluster_id,
                     "{undo_ref} is from another cluster; check --endpoints"
                 );
-                (saved.base.revision, saved.events().cloned().collect())
+                (saved.base.revision, saved.events().collect())
             }
         };
 

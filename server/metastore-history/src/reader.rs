@@ -13,7 +13,7 @@ use prost::Message;
 
 use crate::clock::{RevisionClock, RevisionTime};
 use crate::cluster::{Cluster, is_revision_unavailable};
-use crate::format::{Event, History};
+use crate::format::{Event, History, unpack};
 use crate::kubernetes::Registry;
 use crate::selection::{Selection, State, apply, deep_copy};
 use crate::snapshot::Snapshot;
@@ -49,6 +49,8 @@ pub struct Coverage {
     pub oldest: i64,
     /// Descriptions of the revisions after `oldest` that were unavailable.
     pub gaps: Vec<String>,
+    /// Whether one of the gaps is due to a damaged or missing file of the archive.
+    pub has_damage: bool,
 }
 
 /// The selected keys at a restore point.
@@ -260,6 +262,7 @@ impl<'a> Reader<'a> {
         };
 
         let mut gaps = Vec::new();
+        let mut has_damage = false;
         let oldest = match self.source {
             Source::Cluster => {
                 self.cluster
@@ -299,13 +302,13 @@ impl<'a> Reader<'a> {
                 }
 
                 let mut visit_archived = |history: History| {
-                    for mut changes in history.changes {
+                    for changes in history.changes {
                         let has_reliable_time =
                             changes.until_ms - changes.after_ms <= ARCHIVE_DELAY_MAX_MS;
-                        changes
-                            .events
-                            .retain(|event| range.contains(&event.pair.key));
-                        for events in changes.events.chunk_by(|a, b| a.revision() == b.revision()) {
+                        let events: Vec<_> = unpack(changes.events)
+                            .filter(|event| range.contains(&event.pair.key))
+                            .collect();
+                        for events in events.chunk_by(|a, b| a.revision() == b.revision()) {
                             visit(events, has_reliable_time.then_some(changes.until_ms));
                         }
                     }
@@ -319,6 +322,7 @@ impl<'a> Reader<'a> {
                     gaps.push(missing.to_string());
                 }
                 gaps.extend(self.damage.clone());
+                has_damage = !gaps.is_empty();
 
                 let next = first.max(last + 1);
                 // Events at the compact revision may be incomplete.
@@ -343,6 +347,7 @@ impl<'a> Reader<'a> {
             first: first_visited.unwrap_or_default(),
             oldest,
             gaps,
+            has_damage,
         })
     }
 
@@ -490,7 +495,7 @@ impl<'a> Reader<'a> {
             let selected = history
                 .events()
                 .filter(|event| selection.contains(&event.pair.key));
-            selected.for_each(|event| apply(&mut state, event));
+            selected.for_each(|event| apply(&mut state, &event));
             Ok(())
         };
         timeline

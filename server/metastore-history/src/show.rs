@@ -39,6 +39,8 @@ const UNREADABLE: Reason = Reason::omit(
     "in an unknown format or version; use point-in-time recovery, from an archive or an earlier backup",
 );
 
+const UNKNOWN_FIELDS: &str =
+    "printed without some fields, which this version of metastore-history does not know";
 const HAD_STATUS: &str = "printed without its status, so its operator starts over; remove it from the output if it describes a finished restore, migration or pipeline run";
 const TOO_LARGE: &str =
     "too large for the last-applied-configuration annotation of kubectl apply; use --server-side";
@@ -154,8 +156,7 @@ impl Output {
             return None;
         };
         if has_unknown_fields {
-            let text = "printed without some fields, which this version of metastore-history does not know";
-            self.warn(object, text);
+            self.warn(object, UNKNOWN_FIELDS);
         }
 
         if let Some(text) = manifest::clean(object, &mut manifest) {
@@ -170,7 +171,7 @@ impl Output {
         Some(manifest)
     }
 
-    /// Prints everything. Returns the number of omitted objects.
+    /// Prints everything. Returns the number of objects that are omitted, wholly or in part.
     fn print(mut self) -> anyhow::Result<usize> {
         let row = |verb: &str, names: &[String], text: &str| {
             eprintln!(
@@ -179,7 +180,7 @@ impl Output {
                 names.join(", ")
             );
         };
-        let mut omitted = 0;
+        let mut omitted = self.warnings.get(UNKNOWN_FIELDS).map_or(0, Vec::len);
         for (reason, names) in &self.skipped {
             if *reason == RUNTIME_STATE {
                 eprintln!(
@@ -231,8 +232,8 @@ fn unreadable_reason(object: &Object) -> Reason {
     }
 }
 
-/// Prints the selected keys as they were at the restore point. Returns the number of omitted
-/// objects.
+/// Prints the selected keys as they were at the restore point. Returns the number of objects that
+/// are omitted, wholly or in part.
 pub async fn run(flags: &Flags, search: &RestorePointSearch<'_>) -> anyhow::Result<usize> {
     let progress = ProgressReporter::with_message("Searching the history");
     let past = &search.past_state(flags.at).await?;

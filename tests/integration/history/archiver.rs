@@ -637,6 +637,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
             .lines()
             .filter_map(|line| line.split_whitespace().next()?.parse().ok());
         assert_eq!(revisions.collect::<Vec<i64>>(), [2, 4, 5]);
+        setup.assert_fails(&["incidents", &from_flag], "the list is incomplete");
         setup.assert_fails(&verify, "Error: timeline 1 is missing revisions 3 to 3");
         assert_eq!(setup.export_at("2"), Ok(2));
 

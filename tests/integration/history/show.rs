@@ -264,7 +264,8 @@ async fn protobuf_is_decoded_exactly_or_reported() {
         // Without its empty class, the PVC would get the default class, and not match its PV.
         for (unknown, is_reported) in [("", false), ("new", true)] {
             let spec = [field(3, ""), field(5, ""), field(999, unknown)].concat();
-            let (manifests, notes) = show(protobuf("v1", "PersistentVolumeClaim", &spec), 0).await;
+            let value = protobuf("v1", "PersistentVolumeClaim", &spec);
+            let (manifests, notes) = show(value, if is_reported { 3 } else { 0 }).await;
             assert_eq!(manifests[0]["spec"], json!({"storageClassName": ""}));
             assert_eq!(
                 notes.contains("without some fields"),

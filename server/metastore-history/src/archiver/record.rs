@@ -8,19 +8,18 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::{StreamExt, stream};
 use metastore_revision_model::KeyRange;
-use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::previous::PrevKvWatch;
+use super::previous::ArchiverWatch;
 use super::state::{Archiver, HEARTBEAT_INTERVALS};
 use crate::cluster::MAX_CONCURRENT_CALLS;
-use crate::format::{Changes, History, Lease};
+use crate::format::{Changes, Event, History, Lease};
 use crate::text::{later_valid_time, milliseconds, now_ms};
 use crate::timeline::TimelineEnd;
 
-/// A change file that reaches this size is spooled without waiting for the end of the upload
+/// A change file that takes this much memory is spooled without waiting for the end of the upload
 /// interval.
 const FLUSH_THRESHOLD_BYTES: usize = 16 << 20;
 /// How often the archiver polls the current revision, and how many poll results it queues while its
@@ -121,7 +120,7 @@ impl Recorder<'_> {
             });
         }
         let start = self.file.get_or_insert_default().base;
-        let mut watch = PrevKvWatch::start_after(self.archiver, start.revision).await?;
+        let mut watch = ArchiverWatch::start_after(self.archiver, start.revision).await?;
         self.archiver.progress.lock().unchecked_start = Some(start);
         self.flush_file().await;
 
@@ -147,7 +146,7 @@ impl Recorder<'_> {
             tokio::select! {
                 events = watch.next() => {
                     let events = events?;
-                    self.bytes += events.iter().map(Message::encoded_len).sum::<usize>();
+                    self.bytes += events.iter().map(Event::memory_bytes).sum::<usize>();
                     until_ms = later_valid_time(now_ms(), later_valid_time(until_ms, file.complete_ms));
                     match file.changes.last_mut().filter(|last| last.until_ms == until_ms) {
                         Some(last) => last.events.extend(events),

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::state::Archiver;
 use crate::cluster::{Cluster, RpcError};
-use crate::format::History;
+use crate::format::{History, unpack};
 use crate::kubernetes::Registry;
 use crate::selection::Selection;
 use crate::source::Source;
@@ -237,10 +237,8 @@ async fn collect_versions(
         let mut previous = None;
         let collect = |history: History| {
             for changes in history.changes {
-                if let Some(event) = changes
-                    .events
-                    .into_iter()
-                    .find(|event| event.pair.key == lookup.key)
+                if let Some(event) =
+                    unpack(changes.events).find(|event| event.pair.key == lookup.key)
                 {
                     if let Some(version) = versions.last_mut() {
                         version.time_ms = changes.until_ms;
