@@ -34,7 +34,7 @@ spec:
         description: "A user of a MetaStoreCluster. The Secret `<name>-user` has all that its application needs: `endpoint`, `host`, `port` and `username`, a `password` unless it authenticates by certificate, and with TLS also `ca.crt`, `tls.crt` and `tls.key`."
         properties:
           spec:
-            description: A user of a cluster whose `auth.enabled` is true.
+            description: A user of a cluster that has authentication enabled.
             properties:
               authentication:
                 default: Password

@@ -22,9 +22,9 @@ backupStore: {}
 # `clusterRef`. Its `storeRef` defaults to the store from `backupStore`. Example: `{nightly:
 # {schedule: "0 3 * * *"}}`.
 backups: {}
-# Users to create, which requires `spec.auth.enabled`. Each item is the spec of a MetaStoreUser
-# without `clusterRef`. The operator writes the credentials of the user NAME in the cluster CLUSTER
-# to the Secret `CLUSTER-NAME-user`. Example: `[{name: shop, permissions: [{access: ReadWrite,
+# Users to create, one for each application. Each item is the spec of a MetaStoreUser without
+# `clusterRef`. The operator writes the credentials of the user NAME in the cluster CLUSTER to the
+# Secret `CLUSTER-NAME-user`. Example: `[{name: shop, permissions: [{access: ReadWrite,
 # prefix: shop/}]}]`.
 users: []
 test:

@@ -1,4 +1,4 @@
-# Three members with default settings, and the plain HTTP API.
+# Three members with the default settings, which require TLS and authentication. The HTTP API is on.
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata:

@@ -183,6 +183,7 @@ impl Applier<'_> {
             seed: seed.to_owned(),
             token: random_string(PASSWORD_LENGTH),
             cluster_id,
+            access: self.cluster.spec.access(),
             ..PersistedState::default()
         };
         let name = names::identity(self.cluster.name);

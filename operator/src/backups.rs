@@ -278,7 +278,7 @@ impl SourceCluster {
     /// ahead of the members.
     fn uses_tls(&self, member: &str) -> bool {
         let member = self.members.iter().find(|it| it.name == member);
-        self.spec.tls.client.mode.is_encrypted() && !member.is_some_and(|member| member.lacks_tls)
+        self.spec.tls.client.mode().is_encrypted() && !member.is_some_and(|member| member.lacks_tls)
     }
 }
 

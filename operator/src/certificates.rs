@@ -122,7 +122,7 @@ fn leaves(cluster: &Cluster<'_>) -> Vec<LeafCertificate> {
     let ca = ca_spec(cluster).map(|_| names::ca_secret(cluster.name));
 
     let mut leaves = Vec::new();
-    if cluster.spec.tls.client.mode.is_encrypted() {
+    if cluster.spec.tls.client.mode().is_encrypted() {
         leaves.push(LeafCertificate {
             secret: secrets.server,
             dns_names: server_alt_names(cluster),

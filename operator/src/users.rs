@@ -118,7 +118,10 @@ async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result
 pub(crate) async fn sync(applier: &Applier<'_>) {
     let cluster = applier.cluster;
     let observed = &applier.observed.observation;
-    if !cluster.spec.auth.enabled || observed.is_deleting || !applier.context.leadership.is_held() {
+    if !cluster.spec.auth.is_enabled()
+        || observed.is_deleting
+        || !applier.context.leadership.is_held()
+    {
         return;
     }
     let id = observed

@@ -11,6 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use metastore_operator_api::{ClientTlsMode, MetaStoreCluster, RetainPolicy};
 use serde_json::{Value, json};
 
 const DIGEST: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000000";
@@ -114,17 +115,14 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
                 ("spec.storage", json(r#"{"size": "20Gi"}"#)),
                 (
                     "spec.tls",
-                    json(r#"{"client": {"mode": "Required"}, "issuer": {"operatorCA": {}}}"#),
+                    json(r#"{"issuer": {"secrets": {"server": "s", "peer": "p", "client": "c"}}}"#),
                 ),
                 ("backupStore", json(r#"{"pvc": {"claimName": "backups"}}"#)),
                 (
                     "backups.nightly",
                     json(r#"{"schedule": "0 3 * * *", "storeRef": {"name": "own"}}"#),
                 ),
-                (
-                    "users",
-                    json(r#"[{"name": "shop"}],spec.auth.enabled=true"#),
-                ),
+                ("users", json(r#"[{"name": "shop"}]"#)),
                 ("test.image", quoted("registry.example.com/metastore:1.2.3")),
             ],
         ),
@@ -548,8 +546,7 @@ fn the_cluster_chart_creates_users() {
         return;
     };
     let users = json!([{"name": "shop", "authentication": "Certificate"}, {"name": "admin"}]);
-    let values =
-        json!({"fullnameOverride": "a", "spec": {"auth": {"enabled": true}}, "users": users});
+    let values = json!({"fullnameOverride": "a", "users": users});
     let objects = helm.objects("try", "metastore-cluster", &values);
     assert_eq!(names_of("MetaStoreUser", &objects), ["a-admin", "a-shop"]);
     let shop = objects
@@ -561,13 +558,42 @@ fn the_cluster_chart_creates_users() {
     );
 
     for (users, expected) in [
-        (users, "set spec.auth.enabled"),
         (json!([{"roles": ["root"]}]), "name"),
         (json!([{"name": "a", "permisions": []}]), "permisions"),
     ] {
         let error = helm.render("metastore-cluster", Some(&format!("users={users}")));
         assert!(error.unwrap_err().contains(expected), "{users}");
     }
+
+    let change = format!("users={users},spec.auth.enabled=false");
+    let error = helm.render("metastore-cluster", Some(&change)).unwrap_err();
+    assert!(error.contains("users need authentication"), "{error}");
+}
+
+#[test]
+#[ignore = "needs external tools"]
+fn the_production_values_give_a_closed_cluster_with_backups() {
+    let Some(helm) = Helm::find() else {
+        return;
+    };
+    let path = root().join("charts/metastore-cluster/values-production.yaml");
+    let values = serde_saphyr::from_str(&fs::read_to_string(path).unwrap()).unwrap();
+    let objects = helm.objects("try", "metastore-cluster", &values);
+
+    for kind in ["BackupStore", "BackupSchedule", "User"] {
+        assert_eq!(names_of(&format!("MetaStore{kind}"), &objects).len(), 1);
+    }
+    let cluster = objects.iter().find(|it| it["kind"] == "MetaStoreCluster");
+    let cluster: MetaStoreCluster = serde_json::from_value(cluster.unwrap().clone()).unwrap();
+    let access = cluster.access();
+    assert!(access.auth_enabled && access.client_auth);
+    assert_eq!(access.client_tls_mode, ClientTlsMode::Required);
+    assert_eq!(cluster.spec.replicas, 3);
+    assert_eq!(cluster.spec.deletion.policy, RetainPolicy::Retain);
+    assert_eq!(
+        cluster.spec.history.unwrap().store_ref.name,
+        cluster.metadata.name.unwrap()
+    );
 }
 
 #[test]

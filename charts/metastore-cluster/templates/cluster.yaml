@@ -44,8 +44,8 @@ spec:
   {{- toYaml $spec | nindent 2 }}
 {{- end }}
 {{- range .Values.users }}
-{{- if not ($.Values.spec.auth | default dict).enabled }}
-{{- fail "users need authentication: set spec.auth.enabled" }}
+{{- if not (dig "auth" "enabled" true $.Values.spec) }}
+{{- fail "users need authentication: set spec.auth.enabled to true" }}
 {{- end }}
 ---
 apiVersion: metastore.io/v1alpha1

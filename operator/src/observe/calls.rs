@@ -34,7 +34,7 @@ pub(crate) fn member_clients(
             // Use the URL scheme from the member's own config, which may lag behind the spec.
             // Prefer TLS if the member serves both TLS and plaintext.
             let is_encrypted = serves_tls(&member.name, config_maps)
-                .unwrap_or(cluster.spec.tls.client.mode.is_encrypted());
+                .unwrap_or(cluster.spec.tls.client.mode().is_encrypted());
             let (scheme, tls) = if is_encrypted {
                 ("https", tls)
             } else {
@@ -117,7 +117,7 @@ async fn log_in(
 
     // Even an empty password reveals whether authentication is enabled.
     let has_no_password = operator.is_none() && desired_root.is_none();
-    let empty_password = (has_no_password && cluster.spec.auth.enabled).then(String::new);
+    let empty_password = (has_no_password && cluster.spec.auth.is_enabled()).then(String::new);
     let operator_login = if desired_root.is_some() && desired_root != applied_root {
         LoginState::RootPasswordChanged
     } else {

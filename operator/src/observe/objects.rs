@@ -3,7 +3,7 @@
 
 use futures::future::try_join_all;
 use metastore_operator_core::Observation;
-use metastore_operator_resources::{Cluster, history_objects, shared_objects};
+use metastore_operator_resources::{Cluster, client_environment, history_objects, shared_objects};
 
 use super::secrets::{Passwords, missing_passwords};
 use crate::context::Context;
@@ -18,6 +18,7 @@ pub(crate) fn desired_objects(
     let may_serve = observed.may_serve_clients(cluster.spec);
     let mut objects = shared_objects(cluster, min_available, may_serve, context.capabilities());
     let uses_tls = observed.service_uses_tls(cluster.spec);
+    objects.push(client_environment(cluster, uses_tls));
     objects.extend(history_objects(
         cluster,
         uses_tls,

@@ -55,7 +55,7 @@ pub(crate) fn missing_passwords(
     observed: &Observation,
     passwords: &Passwords,
 ) -> Vec<(String, &'static str, Option<String>)> {
-    if !cluster.spec.auth.enabled {
+    if !cluster.spec.auth.is_enabled() {
         return Vec::new();
     }
     let mut missing = Vec::new();

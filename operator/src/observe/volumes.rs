@@ -61,6 +61,8 @@ pub(crate) fn observe_claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
         cluster_id: (claim.annotations().get(names::CLUSTER_ID_ANNOTATION))
             .and_then(|id| u64::from_str_radix(id, 16).ok()),
         requires_peer_tls: claim.annotations().contains_key(names::PEER_TLS_ANNOTATION),
+        access: (claim.annotations().get(names::ACCESS_ANNOTATION))
+            .and_then(|text| serde_json::from_str(text).ok()),
         node_affinity: None,
         is_lost: phase == Some("Lost"),
         is_deleting: claim.metadata.deletion_timestamp.is_some(),

@@ -108,7 +108,7 @@ impl<'a> UserSecrets<'a> {
 
         let tls = &self.cluster.spec.tls.client;
         let mut remark = None;
-        if tls.mode.is_encrypted() {
+        if tls.mode().is_encrypted() {
             let (shared, certificate) = self.shared_certificate().await?;
             // Do not copy a certificate that identifies a user or a member, because this user would
             // get their permissions.
@@ -126,7 +126,7 @@ impl<'a> UserSecrets<'a> {
                     &TLS_KEYS
                 }
                 Some(holder) => {
-                    remark = tls.client_auth.then(|| {
+                    remark = tls.requires_certificate().then(|| {
                         format!(
                             "the Secret {name} has no certificate, because the shared client \
                              certificate in the Secret {} identifies {holder}: replace it with a \
@@ -194,7 +194,7 @@ impl<'a> UserSecrets<'a> {
         let cluster = self.cluster.name;
         let tls = &self.cluster.spec.tls;
         let issuer = match &tls.issuer {
-            Some(issuer) if tls.client.client_auth => issuer,
+            Some(issuer) if tls.client.requires_certificate() => issuer,
             _ => {
                 let message = format!(
                     "the MetaStoreCluster {cluster} does not authenticate clients by certificate: \

@@ -263,7 +263,7 @@ async fn archived_history_supports_verify_restore_and_undo() {
 
     let admin = MemberClient::new(&node.member.endpoint(), "localhost", None).unwrap();
     admin.enable_auth("root", "password").await.unwrap();
-    node.spec.auth.enabled = true;
+    node.spec.auth.enabled = Some(true);
     let target = format!("prefix={PREFIX}");
     let plan = node
         .undo(json!({"target": target, "dryRun": true}))

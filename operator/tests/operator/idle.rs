@@ -111,8 +111,10 @@ impl Fixture {
             "clusterRef": {"name": CLUSTER}, "storeRef": {"name": "backups"},
             "schedule": "0 0 29 2 *", "immediate": false,
         });
+        let mut cluster = example("secure-cluster.yaml");
+        cluster["spec"]["replicas"] = json!(1);
         for object in [
-            example("secure-cluster.yaml"),
+            cluster,
             example("user.yaml"),
             object("MetaStoreBackupStore", store),
             object("MetaStoreBackupSchedule", schedule),
@@ -222,6 +224,7 @@ async fn idle_cluster_is_cheap_and_no_action_rests_on_a_cache() {
     let fixture = Fixture::new(server).await;
 
     caches_that_have_not_synced_are_bypassed(&fixture).await;
+    default_tls_cannot_be_disabled_in_one_step(&fixture).await;
     idle_cluster_reads_only_its_secrets(&fixture).await;
     stale_drift_is_not_repaired(&fixture).await;
     user_that_the_cache_lacks_is_not_removed(&fixture).await;
@@ -244,6 +247,20 @@ async fn caches_that_have_not_synced_are_bypassed(fixture: &Fixture) {
         "{requests:#?}"
     );
     assert_eq!(fixture.connections.lock().len(), connections);
+}
+
+async fn default_tls_cannot_be_disabled_in_one_step(fixture: &Fixture) {
+    assert_eq!(fixture.cluster().await.spec.tls.client.mode, None);
+
+    let client = json!({"mode": "Disabled", "clientAuth": false});
+    let patch = Patch::Merge(json!({"spec": {"tls": {"client": client}}}));
+    let clusters = fixture.api::<MetaStoreCluster>();
+    let outcome = clusters
+        .patch(CLUSTER, &PatchParams::default(), &patch)
+        .await;
+
+    let error = outcome.unwrap_err().to_string();
+    assert!(error.contains("in two steps"), "{error}");
 }
 
 async fn idle_cluster_reads_only_its_secrets(fixture: &Fixture) {

@@ -26,6 +26,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
+mod access;
 mod backups;
 mod cached_pass;
 mod faults;
@@ -667,12 +668,16 @@ async fn new_operator(
 
 impl Harness {
     async fn new(server: Server) -> Self {
-        let cluster = json!({
+        let mut cluster = json!({
             "apiVersion": "metastore.io/v1alpha1",
             "kind": "MetaStoreCluster",
             "metadata": {"name": "c", "namespace": "n", "uid": "u", "generation": 1},
             "spec": ClusterSpec { replicas: 3, ..ClusterSpec::default() },
         });
+        // The fake members serve no TLS.
+        let open = json!({"auth": {"enabled": false}, "tls": {"client": {"mode": "Disabled"}}});
+        merge(&mut cluster["spec"], open);
+
         let request_timeout = if server.faults.lock().is_enabled() {
             SHORT_REQUEST_TIMEOUT
         } else {

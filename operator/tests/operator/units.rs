@@ -50,6 +50,7 @@ fn persisted_state_round_trips_through_its_config_map() {
         reclaim_started_at: Some(now),
         restored_from: Some(String::new()),
         mirror_uid: "m".into(),
+        access: Some(metastore_operator_api::MetaStoreCluster::default().access()),
         good_spec: Some("{}".into()),
         good_template: Some(r#"{"pod": {}}"#.into()),
         bad_template: Some(BadTemplate {

@@ -59,10 +59,10 @@ YAML
 }
 # The resources of every member.
 resources='{"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}}'
-# A cluster's spec in production: limits, mutual TLS and authentication.
-production='"pods": {"resources": '$resources'}, "auth": {"enabled": true},
-  "tls": {"client": {"mode": "Required", "clientAuth": true}, "issuer": {"operatorCA": {}}}'
-production=${production//$'\n'/}
+# A cluster's spec in production: limits and client certificates, on top of the defaults.
+production='"pods": {"resources": '$resources'}, "tls": {"client": {"clientAuth": true}}'
+# The settings of a cluster without client TLS and authentication.
+open='"auth": {"enabled": false}, "tls": {"client": {"mode": "Disabled"}}'
 # create_pod NAME CONTAINER [SPEC]: a Pod that the namespace admits, with extra container and spec
 # fields.
 create_pod() {
@@ -78,9 +78,9 @@ spec:
   ${3:-}
 YAML
 }
-# apply_example FILE: applies an example, with the production settings.
+# apply_example FILE [FIELDS]: applies an example, with the production settings and further fields.
 apply_example() {
-    kubectl patch --local -f "$root/examples/kubernetes/$1" --type=merge -p "{\"spec\": {$production}}" -o yaml | kubectl apply -f -
+    kubectl patch --local -f "$root/examples/kubernetes/$1" --type=merge -p "{\"spec\": {$production${2:+, $2}}}" -o yaml | kubectl apply -f -
 }
 
 members() { field msc "$1" '{.status.members[*].name}'; }
@@ -244,7 +244,7 @@ start_clients() {
     local pod=$1 url=$2 cluster=${2#*//} flags=
     cluster=${cluster%:*}
     [[ $url != https://* ]] || flags="-cacert=/tls/ca.crt, -cert=/tls/tls.crt, -key=/tls/tls.key,"
-    ! output_is true field msc "$cluster" '{.spec.auth.enabled}' || flags+=" -user=root, -password=/root-user/password,"
+    ! output_is true field msc "$cluster" '{.status.access.authEnabled}' || flags+=" -user=root, -password=/root-user/password,"
 
     create_pod "$pod" "image: \"localhost/clients:0.1.0-test\",
       args: [\"-endpoints=$url\", -duration=24h, -output=/record/history.jsonl, $flags history],

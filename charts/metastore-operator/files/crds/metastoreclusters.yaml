@@ -16,9 +16,15 @@ spec:
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
+    - jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
     - description: Ready members out of desired members.
       jsonPath: .status.ready
-      name: Ready
+      name: Members
       type: string
     - jsonPath: .status.leader
       name: Leader
@@ -57,20 +63,21 @@ spec:
             description: Desired state of a cluster.
             properties:
               auth:
-                default:
-                  enabled: false
-                description: Authentication.
+                default: {}
+                description: Authentication. A new cluster has it enabled.
                 properties:
                   enabled:
-                    default: false
                     description: |-
-                      Whether clients must authenticate. Turning it on creates the `root` user and enables
-                      authentication. Turning it off keeps users and roles. Mutable.
+                      Whether clients must authenticate. If absent, the cluster keeps its setting: a new cluster
+                      starts with `true`, and a new mirror with `false`. Turning it on creates the `root` user and
+                      enables authentication. Turning it off keeps users and roles. Mutable.
+                    nullable: true
                     type: boolean
                   rootSecretRef:
                     description: |-
-                      Secret with the `root` password under the key `password`. Defaults to `<cluster>-root`,
-                      which the operator creates with a random password.
+                      Secret with the `root` password under the key `password`. If absent, the cluster keeps its
+                      Secret: a new cluster uses `<cluster>-root`, which the operator creates with a random
+                      password.
                     nullable: true
                     properties:
                       name:
@@ -5767,64 +5774,49 @@ spec:
                     quantity(self.size).compareTo(quantity('1Pi')) <= 0
               tls:
                 default:
-                  client:
-                    altNames: []
-                    clientAuth: false
-                    mode: Disabled
+                  client: {}
                   duration: 2160h
                   peer:
                     mode: Required
                   renewBefore: 720h
-                description: >-
-                  TLS settings. By default, peer connections use TLS and client connections are
-                  plaintext.
+                description: TLS settings. A new cluster uses TLS for its clients and between its members.
                 properties:
                   client:
-                    default:
-                      altNames: []
-                      clientAuth: false
-                      mode: Disabled
+                    default: {}
                     description: TLS between clients and members.
                     properties:
                       altNames:
-                        default: []
                         description: |-
                           Additional subject alternative names for the server certificate, such as a load balancer's
-                          name or address. Mutable; members reload the certificate without a restart.
+                          name or address. If absent, the cluster keeps its names; `[]` removes them. Mutable; members
+                          reload the certificate without a restart.
                         items:
                           maxLength: 253
                           pattern: ^(\*\.)?[-.:A-Za-z0-9]+$
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                       clientAuth:
-                        default: false
                         description: |-
                           Whether clients must present a certificate signed by the CA. Applies only to TLS
-                          connections.
+                          connections. If absent, the cluster keeps its setting until `mode` is `Disabled`: a new
+                          cluster starts with `false`.
+                        nullable: true
                         type: boolean
                       mode:
-                        default: Disabled
-                        description: |-
-                          Whether clients must use TLS. A change triggers a rolling restart. For a cluster in use,
-                          set `Permissive` first, switch the clients, then set `Required`.
+                        description: Encryption of client connections.
                         enum:
                         - Disabled
                         - Permissive
                         - Required
+                        nullable: true
                         type: string
                     type: object
                     x-kubernetes-validations:
-                    - fieldPath: .mode
-                      message: >-
-                        change mode between Disabled and Required in two steps, with Permissive in
-                        between, so that clients can connect at all times
-                      rule: >-
-                        self.mode == oldSelf.mode || self.mode == 'Permissive' || oldSelf.mode ==
-                        'Permissive'
                     - fieldPath: .clientAuth
                       message: "clientAuth needs TLS: set mode to Required"
-                      rule: "!self.clientAuth || self.mode != 'Disabled'"
+                      rule: "!has(self.clientAuth) || !self.clientAuth || !has(self.mode) || self.mode != 'Disabled'"
                   duration:
                     default: 2160h
                     description: Lifetime of the certificates that the operator signs.
@@ -5835,7 +5827,8 @@ spec:
                   issuer:
                     description: |-
                       Issuer of the certificates for client connections. Peer certificates are always signed by
-                      the operator's own CA, unless `secrets` is set.
+                      the operator's own CA, unless `secrets` is set. If absent, the cluster keeps its issuer, or
+                      uses `operatorCA` if it has none.
                     nullable: true
                     properties:
                       certManager:
@@ -5947,9 +5940,6 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-validations:
-                - fieldPath: .issuer
-                  message: issuer must be set when clients use TLS
-                  rule: self.client.mode == 'Disabled' || has(self.issuer)
                 - fieldPath: .peer.mode
                   message: peer.mode cannot go back to Disabled
                   rule: self.peer.mode == 'Required' || oldSelf.peer.mode == 'Disabled'
@@ -5958,14 +5948,15 @@ spec:
                   rule: >-
                     self.duration.matches('^[1-9][0-9]*d') || duration(self.duration) >=
                     duration('10s')
+                - fieldPath: .duration
+                  message: cert-manager needs a duration of at least 1h
+                  rule: "!has(self.issuer) || !has(self.issuer.certManager) || self.duration.matches('^[1-9][0-9]*d') || duration(self.duration) >= duration('1h')"
                 - fieldPath: .renewBefore
                   message: renewBefore must not be zero
                   rule: self.renewBefore.matches('[1-9]')
                 - fieldPath: .client.altNames
                   message: client.altNames has no effect on your own certificates in issuer.secrets
-                  rule: >-
-                    self.client.altNames.size() == 0 || !has(self.issuer) ||
-                    !has(self.issuer.secrets)
+                  rule: "!has(self.client.altNames) || self.client.altNames.size() == 0 || !has(self.issuer) || !has(self.issuer.secrets)"
               upgrade:
                 default:
                   allowDowngrade: false
@@ -5995,13 +5986,13 @@ spec:
               rule: "self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))"
             - fieldPath: .auth.rootSecretRef
               message: auth.rootSecretRef must reference the root password of the source cluster
-              rule: "!has(self.bootstrap.mirror) || !self.auth.enabled || has(self.auth.rootSecretRef)"
+              rule: "!has(self.bootstrap.mirror) || !has(self.auth.enabled) || !self.auth.enabled || has(self.auth.rootSecretRef)"
             - fieldPath: .bootstrap.mirror.tlsSecretRef
               message: "anonymous clients could use bootstrap.mirror.tlsSecretRef to read and write the source cluster: set tls.client.mode and tls.peer.mode to Required and tls.client.clientAuth to true, or accept the risk with bootstrap.mirror.allowAnonymousClients"
-              rule: "!has(self.bootstrap.mirror) || !has(self.bootstrap.mirror.tlsSecretRef) || self.bootstrap.mirror.allowAnonymousClients || (self.tls.client.mode == 'Required' && self.tls.client.clientAuth && self.tls.peer.mode == 'Required')"
+              rule: "!has(self.bootstrap.mirror) || !has(self.bootstrap.mirror.tlsSecretRef) || self.bootstrap.mirror.allowAnonymousClients || (has(self.tls.client.mode) && self.tls.client.mode == 'Required' && has(self.tls.client.clientAuth) && self.tls.client.clientAuth && self.tls.peer.mode == 'Required')"
             - fieldPath: .tls.peer.mode
               message: "auth.enabled needs TLS between members: set tls.peer.mode to Required, too"
-              rule: "!self.auth.enabled || self.tls.peer.mode != 'Disabled'"
+              rule: "!has(self.auth.enabled) || !self.auth.enabled || self.tls.peer.mode != 'Disabled'"
             - fieldPath: .clusterDomain
               message: "clusterDomain is immutable: it is part of the members' addresses"
               rule: self.clusterDomain == oldSelf.clusterDomain
@@ -6020,6 +6011,137 @@ spec:
             description: The last observed state.
             nullable: true
             properties:
+              access:
+                description: |-
+                  The authentication and client TLS settings that are in effect, including those that the spec
+                  leaves out. While `AllMembersUpdated` is False, some members may still have the previous
+                  ones.
+                nullable: true
+                properties:
+                  altNames:
+                    description: The effective `tls.client.altNames`.
+                    items:
+                      type: string
+                    type: array
+                  authEnabled:
+                    description: The effective `auth.enabled`.
+                    type: boolean
+                  clientAuth:
+                    description: The effective `tls.client.clientAuth`.
+                    type: boolean
+                  clientTLSMode:
+                    description: The effective `tls.client.mode`.
+                    enum:
+                    - Disabled
+                    - Permissive
+                    - Required
+                    type: string
+                  issuer:
+                    description: The effective `tls.issuer`. Absent if the cluster has never needed one.
+                    nullable: true
+                    properties:
+                      certManager:
+                        description: cert-manager issues and renews the certificates.
+                        nullable: true
+                        properties:
+                          issuerRef:
+                            description: Reference to the issuer.
+                            properties:
+                              kind:
+                                default: Issuer
+                                description: "`Issuer` or `ClusterIssuer`."
+                                maxLength: 63
+                                type: string
+                              name:
+                                description: Name of the issuer.
+                                maxLength: 253
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                                type: string
+                            required:
+                            - name
+                            type: object
+                        required:
+                        - issuerRef
+                        type: object
+                      operatorCA:
+                        description: The operator manages a CA for this cluster, in the Secret `<cluster>-ca`.
+                        nullable: true
+                        properties:
+                          rotation:
+                            default: 0
+                            description: |-
+                              Increment this number to rotate the CA. The operator also rotates it a year before it
+                              expires. Members first trust both CAs, then get certificates from the new one, and finally
+                              stop trusting the old one.
+                            format: int64
+                            minimum: 0.0
+                            type: integer
+                          rotationPause:
+                            default: 24h
+                            description: |-
+                              Delay between rotation steps. It must exceed both the time a kubelet takes to update a
+                              mounted Secret (two minutes) and the time your clients take to reload their CAs.
+                            maxLength: 32
+                            minLength: 1
+                            pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
+                            type: string
+                        type: object
+                      secrets:
+                        description: >-
+                          Your own Secrets with `tls.crt`, `tls.key` and `ca.crt`. You are responsible
+                          for renewal.
+                        nullable: true
+                        properties:
+                          client:
+                            description: |-
+                              Secret with the client certificate for the operator and its Jobs. If the certificate has
+                              neither a common name nor a member's host name, the operator also copies it and its key into
+                              the Secret of each MetaStoreUser that uses a password.
+                            maxLength: 253
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            type: string
+                          peer:
+                            description: |-
+                              Secret with the peer certificate, valid for `*.<cluster>-peer.<namespace>.svc` as both
+                              server and client. Its CA must not issue certificates with this name to clients, because
+                              such a certificate grants full access to the cluster.
+                            maxLength: 253
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            type: string
+                          server:
+                            description: >-
+                              Secret with the server certificate, which must be valid for the Service and
+                              member names.
+                            maxLength: 253
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            type: string
+                        required:
+                        - client
+                        - peer
+                        - server
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: exactly one of certManager, operatorCA and secrets must be set
+                      rule: "[has(self.certManager), has(self.operatorCA), has(self.secrets)].filter(x, x).size() == 1"
+                  rootSecretRef:
+                    description: The effective `auth.rootSecretRef`. Absent if the Secret is `<cluster>-root`.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the object.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                required:
+                - altNames
+                - authEnabled
+                - clientAuth
+                - clientTLSMode
+                type: object
               alarms:
                 default: []
                 description: Active alarms.
@@ -6433,6 +6555,11 @@ spec:
           rule: self.metadata.name.size() <= 46
         - message: "the name must start with a letter and have no dots: it is the name of a Service"
           rule: self.metadata.name.matches('^[a-z][-a-z0-9]*$')
+        - fieldPath: .spec.tls.client.mode
+          message: >-
+            change mode between Disabled and Required in two steps, with Permissive in
+            between, so that clients can connect at all times
+          rule: "!has(self.spec.tls.client.mode) || self.spec.tls.client.mode == 'Permissive' || (has(oldSelf.spec.tls.client.mode) && oldSelf.spec.tls.client.mode == self.spec.tls.client.mode) || (has(oldSelf.status) && has(oldSelf.status.access) ? oldSelf.status.access.clientTLSMode in [self.spec.tls.client.mode, 'Permissive'] : (!has(oldSelf.spec.tls.client.mode) || oldSelf.spec.tls.client.mode in [self.spec.tls.client.mode, 'Permissive']))"
     served: true
     storage: true
     subresources:

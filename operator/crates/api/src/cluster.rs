@@ -13,6 +13,7 @@ use crate::cluster_status::ClusterStatus;
 use crate::history::{HistorySpec, RESTORE_POINT_PATTERN};
 use crate::pods::{JobPodSettings, PodsSpec, with_requests};
 use crate::scalars::{DurationText, QuantityText};
+use crate::security::{AuthSpec, TlsMode, TlsSecrets, TlsSpec};
 use crate::shared::{LocalReference, RetainPolicy, default_time_zone};
 use crate::store::BackupStore;
 use crate::{extra_config, formats, names};
@@ -39,6 +40,16 @@ use crate::{extra_config, formats, names};
     ),
     printcolumn(
         name = "Ready",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Ready\")].status"
+    ),
+    printcolumn(
+        name = "Reason",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Ready\")].reason"
+    ),
+    printcolumn(
+        name = "Members",
         type_ = "string",
         json_path = ".status.ready",
         description = "Ready members out of desired members."
@@ -79,9 +90,9 @@ use crate::{extra_config, formats, names};
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.replicas in [1, 3, 5, 7]").message("replicas must be 1, 3, 5 or 7: an even number survives no more failures than the odd number below it").field_path(".replicas"))]
 #[x_kube(validation = Rule::new("self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))").message("bootstrap is immutable, except that restore may be removed and mirror.allowAnonymousClients may change: create a new cluster instead").field_path(".bootstrap"))]
-#[x_kube(validation = Rule::new("!has(self.bootstrap.mirror) || !self.auth.enabled || has(self.auth.rootSecretRef)").message("auth.rootSecretRef must reference the root password of the source cluster").field_path(".auth.rootSecretRef"))]
-#[x_kube(validation = Rule::new("!has(self.bootstrap.mirror) || !has(self.bootstrap.mirror.tlsSecretRef) || self.bootstrap.mirror.allowAnonymousClients || (self.tls.client.mode == 'Required' && self.tls.client.clientAuth && self.tls.peer.mode == 'Required')").message("anonymous clients could use bootstrap.mirror.tlsSecretRef to read and write the source cluster: set tls.client.mode and tls.peer.mode to Required and tls.client.clientAuth to true, or accept the risk with bootstrap.mirror.allowAnonymousClients").field_path(".bootstrap.mirror.tlsSecretRef"))]
-#[x_kube(validation = Rule::new("!self.auth.enabled || self.tls.peer.mode != 'Disabled'").message("auth.enabled needs TLS between members: set tls.peer.mode to Required, too").field_path(".tls.peer.mode"))]
+#[x_kube(validation = Rule::new("!has(self.bootstrap.mirror) || !has(self.auth.enabled) || !self.auth.enabled || has(self.auth.rootSecretRef)").message("auth.rootSecretRef must reference the root password of the source cluster").field_path(".auth.rootSecretRef"))]
+#[x_kube(validation = Rule::new("!has(self.bootstrap.mirror) || !has(self.bootstrap.mirror.tlsSecretRef) || self.bootstrap.mirror.allowAnonymousClients || (has(self.tls.client.mode) && self.tls.client.mode == 'Required' && has(self.tls.client.clientAuth) && self.tls.client.clientAuth && self.tls.peer.mode == 'Required')").message("anonymous clients could use bootstrap.mirror.tlsSecretRef to read and write the source cluster: set tls.client.mode and tls.peer.mode to Required and tls.client.clientAuth to true, or accept the risk with bootstrap.mirror.allowAnonymousClients").field_path(".bootstrap.mirror.tlsSecretRef"))]
+#[x_kube(validation = Rule::new("!has(self.auth.enabled) || !self.auth.enabled || self.tls.peer.mode != 'Disabled'").message("auth.enabled needs TLS between members: set tls.peer.mode to Required, too").field_path(".tls.peer.mode"))]
 #[x_kube(validation = Rule::new("self.clusterDomain == oldSelf.clusterDomain").message("clusterDomain is immutable: it is part of the members' addresses").field_path(".clusterDomain"))]
 #[x_kube(validation = Rule::new("!(self.hibernated && oldSelf.hibernated && self.replicas != oldSelf.replicas)").message("replicas cannot change while the cluster is hibernated: no member is running").field_path(".replicas"))]
 #[x_kube(validation = Rule::new("!has(self.config.quota) || quantity(self.config.quota).compareTo(quantity(self.storage.size)) <= 0").message("config.quota must not be larger than storage.size").field_path(".config.quota"))]
@@ -130,10 +141,10 @@ pub struct ClusterSpec {
     /// Server configuration. Mutable; triggers a rolling restart.
     #[serde(default)]
     pub config: ServerConfig,
-    /// TLS settings. By default, peer connections use TLS and client connections are plaintext.
+    /// TLS settings. A new cluster uses TLS for its clients and between its members.
     #[serde(default)]
     pub tls: TlsSpec,
-    /// Authentication.
+    /// Authentication. A new cluster has it enabled.
     #[serde(default)]
     pub auth: AuthSpec,
     /// Upgrade policy.
@@ -660,248 +671,6 @@ pub enum AuditLevel {
     Writes,
     /// All other calls.
     Reads,
-}
-
-/// TLS settings.
-#[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[x_kube(crates(kube_core = "::kube_core"))]
-#[x_kube(validation = Rule::new("self.client.mode == 'Disabled' || has(self.issuer)").message("issuer must be set when clients use TLS").field_path(".issuer"))]
-#[x_kube(validation = Rule::new("self.peer.mode == 'Required' || oldSelf.peer.mode == 'Disabled'").message("peer.mode cannot go back to Disabled").field_path(".peer.mode"))]
-#[x_kube(validation = Rule::new("self.duration.matches('^[1-9][0-9]*d') || duration(self.duration) >= duration('10s')").message("duration must be at least 10s").field_path(".duration"))]
-#[x_kube(validation = Rule::new("self.renewBefore.matches('[1-9]')").message("renewBefore must not be zero").field_path(".renewBefore"))]
-#[x_kube(validation = Rule::new("self.client.altNames.size() == 0 || !has(self.issuer) || !has(self.issuer.secrets)").message("client.altNames has no effect on your own certificates in issuer.secrets").field_path(".client.altNames"))]
-#[serde(default = "TlsSpec::default", rename_all = "camelCase")]
-pub struct TlsSpec {
-    /// TLS between clients and members.
-    pub client: ClientTls,
-    /// TLS between members.
-    pub peer: PeerTls,
-    /// Issuer of the certificates for client connections. Peer certificates are always signed by
-    /// the operator's own CA, unless `secrets` is set.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub issuer: Option<TlsIssuer>,
-    /// How long before expiry a certificate is renewed.
-    pub renew_before: DurationText,
-    /// Lifetime of the certificates that the operator signs.
-    pub duration: DurationText,
-}
-
-impl Default for TlsSpec {
-    fn default() -> Self {
-        Self {
-            client: ClientTls::default(),
-            peer: PeerTls::default(),
-            issuer: None,
-            renew_before: "720h".into(),
-            duration: "2160h".into(),
-        }
-    }
-}
-
-/// TLS for clients.
-#[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[x_kube(crates(kube_core = "::kube_core"))]
-#[x_kube(validation = Rule::new("self.mode == oldSelf.mode || self.mode == 'Permissive' || oldSelf.mode == 'Permissive'").message("change mode between Disabled and Required in two steps, with Permissive in between, so that clients can connect at all times").field_path(".mode"))]
-#[x_kube(validation = Rule::new("!self.clientAuth || self.mode != 'Disabled'").message("clientAuth needs TLS: set mode to Required").field_path(".clientAuth"))]
-#[serde(default = "ClientTls::default", rename_all = "camelCase")]
-pub struct ClientTls {
-    /// Whether clients must use TLS. A change triggers a rolling restart. For a cluster in use,
-    /// set `Permissive` first, switch the clients, then set `Required`.
-    pub mode: ClientTlsMode,
-    /// Whether clients must present a certificate signed by the CA. Applies only to TLS
-    /// connections.
-    pub client_auth: bool,
-    /// Additional subject alternative names for the server certificate, such as a load balancer's
-    /// name or address. Mutable; members reload the certificate without a restart.
-    #[schemars(
-        length(max = 64),
-        inner(regex(pattern = r"^(\*\.)?[-.:A-Za-z0-9]+$"), length(max = 253))
-    )]
-    pub alt_names: Vec<String>,
-}
-
-/// Encryption of client connections.
-#[derive(JsonSchema, Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub enum ClientTlsMode {
-    /// Plaintext only.
-    #[default]
-    Disabled,
-    /// Plaintext and TLS on the same port.
-    Permissive,
-    /// TLS only.
-    Required,
-}
-
-impl ClientTlsMode {
-    /// Whether certificates are needed.
-    pub fn is_encrypted(self) -> bool {
-        self != Self::Disabled
-    }
-
-    /// Returns the URL schemes that are served, the preferred one first.
-    pub fn schemes(self) -> &'static [&'static str] {
-        match self {
-            Self::Disabled => &["http"],
-            Self::Permissive => &["https", "http"],
-            Self::Required => &["https"],
-        }
-    }
-}
-
-/// Mutual TLS between members.
-#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct PeerTls {
-    /// Whether peer connections use TLS. With `Disabled`, anyone who can reach port 2380 has full
-    /// access, so `auth.enabled` is rejected. It can be changed to `Required`, but not back.
-    /// The change takes two rolling restarts, without downtime.
-    pub mode: TlsMode,
-}
-
-/// Peer encryption. Adjacent modes are compatible, so a cluster steps through them in order.
-#[derive(
-    JsonSchema, Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize,
-)]
-pub enum TlsMode {
-    /// Plaintext only.
-    Disabled,
-    /// Members accept plaintext and TLS, and dial in plaintext. Internal to the operator; not valid
-    /// in a spec.
-    #[schemars(skip)]
-    Allowed,
-    /// Members accept plaintext and TLS, and dial with TLS. Internal to the operator; not valid in
-    /// a spec.
-    #[schemars(skip)]
-    Preferred,
-    /// TLS only.
-    #[default]
-    Required,
-}
-
-impl TlsMode {
-    /// Returns the next mode towards `desired`. Never goes back: changing peer URLs could partition
-    /// the members.
-    #[must_use]
-    pub fn towards(self, desired: Self) -> Self {
-        match self {
-            _ if desired <= self => self,
-            Self::Disabled => Self::Allowed,
-            Self::Allowed => Self::Preferred,
-            Self::Preferred | Self::Required => Self::Required,
-        }
-    }
-
-    /// Whether certificates are needed.
-    pub fn is_encrypted(self) -> bool {
-        self != Self::Disabled
-    }
-
-    /// Returns the URL schemes that members accept, starting with the one they dial.
-    pub fn schemes(self) -> &'static [&'static str] {
-        match self {
-            Self::Disabled => &["http"],
-            Self::Allowed => &["http", "https"],
-            Self::Preferred => &["https", "http"],
-            Self::Required => &["https"],
-        }
-    }
-}
-
-/// The certificate issuer. Set exactly one field.
-#[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[x_kube(crates(kube_core = "::kube_core"))]
-#[x_kube(validation = Rule::new("[has(self.certManager), has(self.operatorCA), has(self.secrets)].filter(x, x).size() == 1").message("exactly one of certManager, operatorCA and secrets must be set"))]
-#[serde(rename_all = "camelCase")]
-pub struct TlsIssuer {
-    /// cert-manager issues and renews the certificates.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cert_manager: Option<CertManagerIssuer>,
-    /// The operator manages a CA for this cluster, in the Secret `<cluster>-ca`.
-    #[serde(rename = "operatorCA", skip_serializing_if = "Option::is_none")]
-    pub operator_ca: Option<OperatorCa>,
-    /// Your own Secrets with `tls.crt`, `tls.key` and `ca.crt`. You are responsible for renewal.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub secrets: Option<TlsSecrets>,
-}
-
-/// A cert-manager issuer.
-#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct CertManagerIssuer {
-    /// Reference to the issuer.
-    pub issuer_ref: IssuerReference,
-}
-
-/// Reference to a cert-manager issuer.
-#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct IssuerReference {
-    /// Name of the issuer.
-    #[schemars(regex(pattern = formats::NAME), length(max = 253))]
-    pub name: String,
-    /// `Issuer` or `ClusterIssuer`.
-    #[serde(default = "default_issuer_kind")]
-    #[schemars(length(max = 63))]
-    pub kind: String,
-}
-
-fn default_issuer_kind() -> String {
-    "Issuer".into()
-}
-
-/// A CA managed by the operator.
-#[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct OperatorCa {
-    /// Increment this number to rotate the CA. The operator also rotates it a year before it
-    /// expires. Members first trust both CAs, then get certificates from the new one, and finally
-    /// stop trusting the old one.
-    #[schemars(range(min = 0))]
-    pub rotation: i64,
-    /// Delay between rotation steps. It must exceed both the time a kubelet takes to update a
-    /// mounted Secret (two minutes) and the time your clients take to reload their CAs.
-    pub rotation_pause: DurationText,
-}
-
-impl Default for OperatorCa {
-    fn default() -> Self {
-        Self {
-            rotation: 0,
-            rotation_pause: "24h".into(),
-        }
-    }
-}
-
-/// Names of the TLS Secrets. Each contains `tls.crt`, `tls.key` and `ca.crt`.
-#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct TlsSecrets {
-    /// Secret with the server certificate, which must be valid for the Service and member names.
-    #[schemars(regex(pattern = formats::NAME), length(max = 253))]
-    pub server: String,
-    /// Secret with the peer certificate, valid for `*.<cluster>-peer.<namespace>.svc` as both
-    /// server and client. Its CA must not issue certificates with this name to clients, because
-    /// such a certificate grants full access to the cluster.
-    #[schemars(regex(pattern = formats::NAME), length(max = 253))]
-    pub peer: String,
-    /// Secret with the client certificate for the operator and its Jobs. If the certificate has
-    /// neither a common name nor a member's host name, the operator also copies it and its key into
-    /// the Secret of each MetaStoreUser that uses a password.
-    #[schemars(regex(pattern = formats::NAME), length(max = 253))]
-    pub client: String,
-}
-
-/// Authentication.
-#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct AuthSpec {
-    /// Whether clients must authenticate. Turning it on creates the `root` user and enables
-    /// authentication. Turning it off keeps users and roles. Mutable.
-    pub enabled: bool,
-    /// Secret with the `root` password under the key `password`. Defaults to `<cluster>-root`,
-    /// which the operator creates with a random password.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub root_secret_ref: Option<LocalReference>,
 }
 
 /// Upgrade policy.

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::history::HistoryStatus;
+use crate::security::AccessSettings;
 
 /// The last observed state.
 #[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -74,6 +75,11 @@ pub struct ClusterStatus {
     /// State of the history archive. Only present if `spec.history` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryStatus>,
+    /// The authentication and client TLS settings that are in effect, including those that the spec
+    /// leaves out. While `AllMembersUpdated` is False, some members may still have the previous
+    /// ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access: Option<AccessSettings>,
     /// Certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificates: Option<CertificatesStatus>,

@@ -133,7 +133,7 @@ pub mod reasons {
     pub const MEMBER_FAILED: &str = "MemberFailed";
     /// Events only: the Secret of a CA is gone, so the operator creates another CA.
     pub const CA_REGENERATED: &str = "CARegenerated";
-    /// Events only: the operator disables authentication, because `auth.enabled` is not set.
+    /// Events only: the operator disables authentication, because `auth.enabled` is false.
     pub const AUTH_DISABLED: &str = "AuthDisabled";
     /// Events only: a task has failed, or was rejected.
     pub const TASK_FAILED: &str = "TaskFailed";

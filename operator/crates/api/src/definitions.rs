@@ -10,6 +10,7 @@ use crate::backup::MetaStoreBackup;
 use crate::cluster::MetaStoreCluster;
 use crate::formats;
 use crate::schedule::MetaStoreBackupSchedule;
+use crate::security::CLIENT_TLS_TRANSITION;
 use crate::store::MetaStoreBackupStore;
 use crate::task::MetaStoreTask;
 use crate::user::MetaStoreUser;
@@ -35,7 +36,7 @@ pub fn definitions() -> Vec<CustomResourceDefinition> {
     let all = [
         (
             MetaStoreCluster::crd(),
-            vec![limit(46, "member"), service_name],
+            vec![limit(46, "member"), service_name, client_tls_transition()],
         ),
         (MetaStoreBackupStore::crd(), vec![]),
         (MetaStoreBackup::crd(), vec![limit(56, "Job")]),
@@ -60,6 +61,28 @@ fn name_rule(rule: String, message: String) -> ValidationRule {
     ValidationRule {
         rule,
         message: Some(message),
+        ..ValidationRule::default()
+    }
+}
+
+/// The rule against a change of `tls.client.mode` that locks out all clients. It is at the root of
+/// the object, because only the status has the mode that the old spec left out. The operator checks
+/// the same against its own record.
+fn client_tls_transition() -> ValidationRule {
+    let new = "self.spec.tls.client.mode";
+    let old = "oldSelf.spec.tls.client.mode";
+    let is_allowed_from = |mode: &str| format!("{mode} in [{new}, 'Permissive']");
+
+    let rule = format!(
+        "!has({new}) || {new} == 'Permissive' || (has({old}) && {old} == {new}) || \
+         (has(oldSelf.status) && has(oldSelf.status.access) ? {} : (!has({old}) || {}))",
+        is_allowed_from("oldSelf.status.access.clientTLSMode"),
+        is_allowed_from(old),
+    );
+    ValidationRule {
+        rule,
+        message: Some(CLIENT_TLS_TRANSITION.to_owned()),
+        field_path: Some(".spec.tls.client.mode".to_owned()),
         ..ValidationRule::default()
     }
 }

@@ -22,6 +22,7 @@
 // attribute.
 #![allow(clippy::duplicated_attributes)]
 
+mod access;
 mod backup;
 mod cluster;
 mod cluster_status;
@@ -34,6 +35,7 @@ pub mod names;
 mod pods;
 mod scalars;
 mod schedule;
+mod security;
 mod shared;
 mod store;
 mod task;
@@ -47,6 +49,7 @@ pub use history::*;
 pub use pods::*;
 pub use scalars::*;
 pub use schedule::*;
+pub use security::*;
 pub use shared::*;
 pub use store::*;
 pub use task::*;

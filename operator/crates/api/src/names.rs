@@ -29,6 +29,9 @@ pub const RESTARTED_ANNOTATION: &str = "metastore.io/restarted-at";
 /// Annotation on a PVC: its member has run with peer TLS `Required`. The operator falls back on
 /// this annotation if the `<cluster>-identity` ConfigMap is lost.
 pub const PEER_TLS_ANNOTATION: &str = "metastore.io/requires-peer-tls";
+/// Annotation on a PVC: the cluster's authentication and client TLS settings, as JSON. The operator
+/// falls back on this annotation if the `<cluster>-identity` ConfigMap is lost.
+pub const ACCESS_ANNOTATION: &str = "metastore.io/access";
 /// Annotation on a PVC: the ID of the cluster whose data it holds, in hexadecimal. It is set when
 /// the member has first started. The operator never deletes a PVC of another cluster ID when it
 /// cleans up after a member.
@@ -108,6 +111,11 @@ pub fn peer_service(cluster: &str) -> String {
 /// The ConfigMap with the operator's durable state for a cluster, such as the cluster ID.
 pub fn identity(cluster: &str) -> String {
     format!("{cluster}-identity")
+}
+
+/// The ConfigMap with the environment variables that connect `metastorectl` to the cluster.
+pub fn client_environment(cluster: &str) -> String {
+    format!("{cluster}-metastorectl")
 }
 
 /// The Secret with the operator-managed CA for client connections.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::shared::LocalReference;
 
-/// A user of a cluster whose `auth.enabled` is true.
+/// A user of a cluster that has authentication enabled.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[kube(
     group = "metastore.io",

@@ -56,6 +56,8 @@ fn transition_case(
 
 /// A pseudo-field of a test spec that sets the object's name, for rules about names.
 const NAME: &str = "name of the object";
+/// A pseudo-field of a test spec that sets the object's status.
+const STATUS: &str = "status of the object";
 const CLUSTER: &str = "MetaStoreCluster";
 const BACKUP: &str = "MetaStoreBackup";
 const SCHEDULE: &str = "MetaStoreBackupSchedule";
@@ -247,7 +249,7 @@ fn setting_cases() -> Vec<Case> {
             "clientAuth needs TLS",
             "tls",
             json!({"client": {"clientAuth": true, "mode": "Required"}, "issuer": ca}),
-            json!({"client": {"clientAuth": true}, "issuer": ca}),
+            json!({"client": {"clientAuth": true, "mode": "Disabled"}, "issuer": ca}),
         ),
     ];
     cases.extend(use_field);
@@ -445,11 +447,11 @@ fn structure_cases() -> Vec<Case> {
             json!({"config": {"compaction": {"mode": "Revision", "retention": "10000"}}}),
             json!({"config": {"compaction": {"mode": "Revision", "retention": "1h"}}}),
         ),
-        rule_case(
-            CLUSTER,
-            "issuer must be set when clients use TLS",
-            json!({"tls": {"client": {"mode": "Required"}, "issuer": operator_ca}}),
-            json!({"tls": {"client": {"mode": "Required"}}}),
+        field_case(
+            "cert-manager needs a duration",
+            "tls",
+            json!({"duration": "1h", "issuer": {"certManager": {"issuerRef": a}}}),
+            json!({"duration": "59m", "issuer": {"certManager": {"issuerRef": a}}}),
         ),
         transition_case(
             CLUSTER,
@@ -549,7 +551,12 @@ fn rejections(schema: &CompiledSchema, spec: &Value, old: Option<&Value>) -> Vec
     let object = |spec: &Value| {
         let mut spec = spec.clone();
         let name = spec.as_object_mut().and_then(|spec| spec.remove(NAME));
-        json!({"metadata": {"name": name.unwrap_or(json!("a"))}, "spec": spec})
+        let status = spec.as_object_mut().and_then(|spec| spec.remove(STATUS));
+        let mut object = json!({"metadata": {"name": name.unwrap_or(json!("a"))}, "spec": spec});
+        if let Some(status) = status {
+            object["status"] = status;
+        }
+        object
     };
     let old = old.map(object);
     let Err(errors) = Validator::new().validate_compiled(schema, &object(spec), old.as_ref())
@@ -751,5 +758,45 @@ fn error_names_the_wrong_key_of_extra_config() {
             matches!(&messages[..], [message] if message.ends_with(key)),
             "{messages:?}"
         );
+    }
+}
+
+#[test]
+fn client_tls_transitions_start_from_the_effective_mode() {
+    let schema = compile_schema(schema(CLUSTER));
+    let spec = |mode: Option<&str>| {
+        mode.map_or(json!({}), |mode| json!({"tls": {"client": {"mode": mode}}}))
+    };
+
+    for (effective, old, new, is_allowed) in [
+        ("Required", None, Some("Disabled"), false),
+        ("Disabled", None, Some("Required"), false),
+        ("Disabled", Some("Permissive"), Some("Required"), false),
+        ("Required", None, Some("Required"), true),
+        ("Required", None, Some("Permissive"), true),
+        ("Permissive", None, Some("Disabled"), true),
+        ("Required", Some("Required"), None, true),
+        // The operator has rejected the old spec.
+        ("Required", Some("Disabled"), Some("Required"), true),
+        ("Required", Some("Disabled"), Some("Disabled"), true),
+    ] {
+        let mut before = spec(old);
+        before[STATUS] = json!({"access": {"clientTLSMode": effective}});
+        let messages = rejections(&schema, &spec(new), Some(&before));
+        assert_eq!(messages.is_empty(), is_allowed, "{before} to {new:?}");
+    }
+}
+
+/// With a default, the operator could not tell an absent value from `false` or `Disabled`.
+#[test]
+fn access_settings_have_no_defaults() {
+    let spec = &schema(CLUSTER)["properties"]["spec"]["properties"];
+    let client = &spec["tls"]["properties"]["client"];
+
+    assert_eq!(spec["tls"]["default"]["client"], json!({}));
+    for part in [&spec["auth"], client] {
+        assert_eq!(part["default"], json!({}));
+        let mut fields = part["properties"].as_object().unwrap().values();
+        assert!(fields.all(|field| field["default"].is_null()), "{part}");
     }
 }

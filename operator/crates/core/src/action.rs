@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metastore_operator_api::{JobPhase, UndoStatus};
+use metastore_operator_api::{AccessSettings, JobPhase, UndoStatus};
 
 use crate::records::{Alarm, BadTemplate, RestoreRecord};
 
@@ -357,6 +357,8 @@ pub enum StateUpdate {
     Rebalance(Option<String>),
     /// Space reclamation has finished.
     ReclaimFinished,
+    /// The cluster is about to get these authentication and client TLS settings.
+    RecordAccess(Box<AccessSettings>),
     /// Mark the effective spec as known good. This variant does not carry the spec, because actions
     /// are logged, and users put secrets in environment variables.
     RecordGoodSpec,

@@ -36,6 +36,7 @@ type Rule = fn(&Context<'_>) -> Option<Step>;
 const RULES: &[(Scope, Rule)] = &[
     (Scope::Cluster, lifecycle::delete),
     (Scope::Cluster, lifecycle::pause),
+    (Scope::Cluster, lifecycle::record_access),
     // Needs no quorum, password or members: this is the last resort when everything is lost.
     (Scope::Cluster, restore::restore_in_place),
     (Scope::Cluster, lifecycle::freeze_split_brain),

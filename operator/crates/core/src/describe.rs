@@ -111,6 +111,7 @@ impl Display for StateUpdate {
             Self::Rebalance(Some(name)) => write!(f, "move {name} to another node or zone"),
             Self::Rebalance(None) => f.write_str("record that rebalancing has finished"),
             Self::ReclaimFinished => f.write_str("record that space has been reclaimed"),
+            Self::RecordAccess(_) => f.write_str("record the authentication and TLS settings"),
             Self::RecordGoodSpec => f.write_str("record this spec as the one to roll back to"),
             Self::BadTemplate(bad) => write!(f, "roll back, because {}", bad.message),
             Self::RestoreStarted(record) => {

@@ -3,8 +3,9 @@
 
 use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{ClusterSpec, QuantityText, TlsMode};
+use metastore_operator_api::{AccessSettings, ClusterSpec, QuantityText, TlsMode};
 
+use crate::access::{access_on_claims, persisted_access};
 use crate::observation::{BadTemplate, ClaimObservation, Observation, PersistedState, good_spec};
 use crate::rejection::spec_rejection;
 use crate::version::Version;
@@ -24,8 +25,8 @@ pub struct SpecContext {
 /// The spec that the operator reconciles towards. It is never written back to the MetaStoreCluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EffectiveSpec {
-    /// The user's spec, with the cluster's actual version and volume size, and a quota that fits
-    /// the volumes.
+    /// The user's spec, with the cluster's actual version and volume size, a quota that fits the
+    /// volumes, and a value for each of the [`AccessSettings`].
     pub spec: ClusterSpec,
     /// Size of the smallest member volume, or `None` if there is no volume yet.
     pub smallest_volume_bytes: Option<u64>,
@@ -38,6 +39,14 @@ pub struct EffectiveSpec {
 impl EffectiveSpec {
     /// Resolves the user's spec against the state of the cluster.
     pub fn new(user_spec: &ClusterSpec, spec_context: &SpecContext) -> Self {
+        let current = spec_context.persisted.as_ref().and_then(persisted_access);
+        let current = current.or_else(|| access_on_claims(&spec_context.claims));
+        let access = AccessSettings::resolve(user_spec, current.as_ref());
+        Self::constrain(&user_spec.clone().with_access(access), spec_context)
+    }
+
+    /// Fits a spec whose access settings are resolved to the members and their volumes.
+    fn constrain(user_spec: &ClusterSpec, spec_context: &SpecContext) -> Self {
         let mut spec = user_spec.clone();
         let persisted = spec_context.persisted.as_ref();
         // Without the identity ConfigMap, PVCs are the only evidence of members.
@@ -174,13 +183,15 @@ impl EffectiveSpec {
 
         // Rolling back must not disable authentication. If no member responds, assume that it is
         // enabled.
-        if !rollback_spec.auth.enabled && observed.is_auth_enabled != Some(false) {
+        if !rollback_spec.auth.is_enabled() && observed.is_auth_enabled != Some(false) {
             rollback_spec.auth = self.spec.auth.clone();
         }
 
+        // The access settings are not resolved again: if the good spec has no issuer, it must not
+        // get the one that has just failed.
         let rollback_spec = Self {
             good_template: persisted.good_template.clone(),
-            ..Self::new(&rollback_spec, spec_context)
+            ..Self::constrain(&rollback_spec, spec_context)
         };
         Some((why, rollback_spec))
     }

@@ -17,6 +17,7 @@
 //! *Invariant: every action is a single idempotent step*, so the operator may crash after any of
 //! them.
 
+mod access;
 mod action;
 mod assignment;
 mod availability;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{NodeSelector, Taint};
 use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::{
-    BackupSummary, ClusterSpec, ClusterStatus, JobPhase, MemberStatus, MirrorPhase, MirrorStatus,
-    RestoreSource, TaskSpec, TaskStatus,
+    AccessSettings, BackupSummary, ClusterSpec, ClusterStatus, JobPhase, MemberStatus, MirrorPhase,
+    MirrorStatus, RestoreSource, TaskSpec, TaskStatus,
 };
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -151,13 +151,13 @@ impl Observation {
     /// Whether clients may be routed to the members: only when the cluster is bootstrapped, and
     /// authentication is enabled if the spec requires it.
     pub fn may_serve_clients(&self, spec: &ClusterSpec) -> bool {
-        self.is_bootstrapped() && !(spec.auth.enabled && self.is_auth_enabled == Some(false))
+        self.is_bootstrapped() && !(spec.auth.is_enabled() && self.is_auth_enabled == Some(false))
     }
 
     /// Whether Pods should use TLS to call the Service. While TLS is being enabled, some backends
     /// still lack it.
     pub fn service_uses_tls(&self, spec: &ClusterSpec) -> bool {
-        spec.tls.client.mode.is_encrypted() && !self.members.iter().any(|member| member.lacks_tls)
+        spec.tls.client.mode().is_encrypted() && !self.members.iter().any(|member| member.lacks_tls)
     }
 
     /// Whether the root password can be changed: none is set yet, the operator's user can set it,
@@ -254,6 +254,9 @@ pub struct PersistedState {
     pub good_spec_uid: String,
     /// UID of the last MetaStoreCluster under which the members were seen mirroring.
     pub mirror_uid: String,
+    /// The authentication and client TLS settings that the cluster has. Unlike `good_spec`, they
+    /// are recorded before any member gets them.
+    pub access: Option<AccessSettings>,
     /// The last known good spec, serialized: all members were serving with it.
     pub good_spec: Option<String>,
     /// The last known good member template, serialized.
@@ -488,6 +491,8 @@ pub struct ClaimObservation {
     pub cluster_id: Option<u64>,
     /// The member that uses this PVC has run in the peer TLS mode `Required`.
     pub requires_peer_tls: bool,
+    /// The cluster's authentication and client TLS settings, as recorded on the PVC.
+    pub access: Option<AccessSettings>,
     /// The volume's node affinity, if any and known. It is fetched only in a single-member
     /// cluster, or while the Pod is unscheduled or on a cordoned node.
     pub node_affinity: Option<NodeSelector>,

@@ -85,6 +85,7 @@ pub fn change_state(
             persisted.is_relocating = true;
         }
         StateUpdate::ReclaimFinished => persisted.reclaim_started_at = None,
+        StateUpdate::RecordAccess(access) => persisted.access = Some((**access).clone()),
         StateUpdate::RecordGoodSpec => {
             persisted.good_spec = Some(observed.serialized_spec.clone());
             persisted.good_spec_uid.clone_from(&observed.uid);
@@ -147,6 +148,7 @@ fn rebootstrap(persisted: PersistedState, seed: &str, now: Timestamp) -> Persist
         started_tasks: persisted.started_tasks,
         succeeded_tasks: persisted.succeeded_tasks,
         restored_from: persisted.restored_from,
+        access: persisted.access,
         good_spec: persisted.good_spec,
         good_spec_uid: persisted.good_spec_uid,
         good_template: persisted.good_template,

@@ -1,13 +1,19 @@
 //! Validates a spec beyond what the API server checks against the CRD.
 
-use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{ClientTlsMode, ClusterSpec, names};
+use std::time::Duration;
 
+use metastore_operator_api::conditions::reasons;
+use metastore_operator_api::{ClusterSpec, names};
+
+use crate::access::access_error;
 use crate::capacity::{FULL_PERCENT, capacity};
 use crate::observation::{MemberPhase, Observation, good_spec};
 use crate::schedule::Schedule;
 use crate::user::MAX_PASSWORD_BYTES;
 use crate::version::{Version, is_version_change_allowed};
+
+/// cert-manager's webhook rejects a Certificate with a shorter duration.
+const MIN_CERT_MANAGER_DURATION: Duration = Duration::from_secs(3600);
 
 /// Returns the reason and message for rejecting the spec, or `None` if it is valid.
 pub(crate) fn spec_rejection(
@@ -30,8 +36,15 @@ pub(crate) fn spec_rejection(
     if let Some(message) = inherited_data_error(spec, observed) {
         return reject(reasons::INVALID_SPEC, message.to_owned());
     }
-    let issuer = spec.tls.issuer.as_ref();
-    if issuer.is_some_and(|issuer| issuer.cert_manager.is_some()) && !observed.has_cert_manager {
+    if let Some(message) = access_error(spec, observed) {
+        return reject(reasons::INVALID_SPEC, message);
+    }
+    let uses_cert_manager = (spec.tls.issuer.as_ref()).is_some_and(|it| it.cert_manager.is_some());
+    if uses_cert_manager && spec.tls.duration.or(Duration::MAX) < MIN_CERT_MANAGER_DURATION {
+        let message = "cert-manager needs a tls.duration of at least 1h";
+        return reject(reasons::INVALID_SPEC, message.into());
+    }
+    if uses_cert_manager && !observed.has_cert_manager {
         let message =
             "tls.issuer.certManager is set, but the cert-manager.io/v1 API is not installed";
         return reject(reasons::CERT_MANAGER_MISSING, message.into());
@@ -42,14 +55,14 @@ pub(crate) fn spec_rejection(
         return reject(reasons::INVALID_SPEC, error.to_string());
     }
     let secret = spec.auth.root_secret_ref.as_ref();
-    if spec.auth.enabled
+    if spec.auth.is_enabled()
         && !observed.has_root_password
         && let Some(secret) = secret
     {
         let message = format!("the Secret {} has no `password` key", secret.name);
         return reject(reasons::SECRET_NOT_FOUND, message);
     }
-    if spec.auth.enabled && observed.is_root_password_too_long {
+    if spec.auth.is_enabled() && observed.is_root_password_too_long {
         let name = secret.map_or_else(
             || names::root_secret(&observed.cluster),
             |it| it.name.clone(),
@@ -128,28 +141,14 @@ fn bootstrap_backup_error(
 }
 
 /// Returns an error if the spec does not fit the data that an earlier MetaStoreCluster of the same
-/// name has left, as after `helm uninstall` and a `helm install` with forgotten values.
+/// name has left.
 fn inherited_data_error(spec: &ClusterSpec, observed: &Observation) -> Option<&'static str> {
     let persisted = observed.persisted.as_ref();
     let earlier = good_spec(persisted.filter(|it| it.good_spec_uid != observed.uid)?)?;
 
-    if spec.bootstrap.mirror.is_some() && earlier.bootstrap.mirror.is_none() {
-        return Some(
-            "data from an earlier cluster with this name still exists, and would be served instead \
-             of the source's. Give this mirror another name",
-        );
-    }
-    if earlier.auth.enabled && !spec.auth.enabled {
-        return Some(
-            "the data of an earlier cluster with this name requires authentication: set \
-             auth.enabled. You can disable it again once the cluster is ready",
-        );
-    }
-    let drops_tls = earlier.tls.client.mode == ClientTlsMode::Required
-        && spec.tls.client.mode == ClientTlsMode::Disabled;
-    drops_tls.then_some(
-        "the data of an earlier cluster with this name requires TLS: set tls.client.mode to \
-         Permissive, and then to the mode that you want",
+    (spec.bootstrap.mirror.is_some() && earlier.bootstrap.mirror.is_none()).then_some(
+        "data from an earlier cluster with this name still exists, and would be served instead of \
+         the source's. Give this mirror another name",
     )
 }
 

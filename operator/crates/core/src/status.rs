@@ -11,6 +11,7 @@ use metastore_operator_api::{
     OperationStatus, Phase, Spread, TlsMode, names,
 };
 
+use crate::access::persisted_access;
 use crate::availability::Availability;
 use crate::capacity::capacity;
 use crate::classify::{ClusterHealth, list_entry_of, voters};
@@ -85,6 +86,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
         alarms: alarms(observed),
         backup: observed.backups.last_verified.clone(),
         history: history::status(context),
+        access: persisted_access(context.persisted),
         certificates: observed
             .certificates
             .is_enabled

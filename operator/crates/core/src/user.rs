@@ -116,7 +116,7 @@ pub const MAX_PASSWORD_BYTES: usize = 72;
 /// migration, because the source cluster then controls the users.
 pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
     let is_paused = spec.paused || observed.is_paused_by_annotation;
-    spec.auth.enabled
+    spec.auth.is_enabled()
         && matches!(
             observed.login,
             LoginState::Operator | LoginState::RootPasswordChanged
@@ -173,10 +173,10 @@ pub fn user_wait_reason(
         let message = format!("there is no MetaStoreCluster {name}");
         return Some((reasons::UNKNOWN, message));
     };
-    if !cluster.spec.auth.enabled {
+    if !cluster.access().auth_enabled {
         let message = format!(
-            "the MetaStoreCluster {name} does not set auth.enabled, so the user's Secret is \
-             neither created nor renewed"
+            "the MetaStoreCluster {name} has authentication disabled, so the user's Secret is \
+             neither created nor renewed: set its auth.enabled to true"
         );
         return Some((reasons::DISABLED, message));
     }

@@ -103,10 +103,9 @@ pub(crate) fn action_warning(context: &Context<'_>, action: &Action) -> Option<W
         Action::ApplySharedObjects | Action::SignCertificates => {
             (reasons::CA_REGENERATED, lost_ca(context)?)
         }
-        // Leaving the field out, as a `helm upgrade` with forgotten values does, is enough for this.
         Action::DisableAuth => (
             reasons::AUTH_DISABLED,
-            "auth.enabled is not set, so every client may now read and write all keys".to_owned(),
+            "auth.enabled is false, so every client may now read and write all keys".to_owned(),
         ),
         Action::Task {
             name,
@@ -143,7 +142,7 @@ fn lost_ca(context: &Context<'_>) -> Option<String> {
     let observed = context.observed;
     let tls = good_spec(context.persisted)?.tls;
     let issuer = tls.issuer.unwrap_or_default();
-    let signs_clients = tls.client.mode.is_encrypted() && issuer.operator_ca.is_some();
+    let signs_clients = tls.client.mode().is_encrypted() && issuer.operator_ca.is_some();
     let signs_peers = tls.peer.mode.is_encrypted() && issuer.secrets.is_none();
 
     let used = [

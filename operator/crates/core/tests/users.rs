@@ -19,7 +19,7 @@ use metastore_operator_core::{
 fn spec() -> ClusterSpec {
     ClusterSpec {
         auth: AuthSpec {
-            enabled: true,
+            enabled: Some(true),
             ..AuthSpec::default()
         },
         ..ClusterSpec::default()
@@ -96,6 +96,8 @@ fn user_reports_why_it_is_pending() {
     );
 
     let mut cluster = MetaStoreCluster::new("c", ClusterSpec::default());
+    assert_eq!(reason(&user, Some(&cluster)), None);
+    cluster.spec.auth.enabled = Some(false);
     let message = reason(&user, Some(&cluster)).unwrap();
     assert!(message.contains("auth.enabled"), "{message}");
 

@@ -71,7 +71,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
     let config = &spec.config;
     // On 0.0.0.0, the server listens on both IPv4 and IPv6.
     let listen = |scheme: &str, port: u16| format!("{scheme}://0.0.0.0:{port}");
-    let client_schemes = spec.tls.client.mode.schemes().iter();
+    let client_schemes = spec.tls.client.mode().schemes().iter();
     let client_listen: Vec<_> = client_schemes
         .map(|scheme| listen(scheme, names::CLIENT_PORT))
         .collect();
@@ -155,12 +155,12 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
 
 fn add_tls_settings(cluster: &Cluster<'_>, member: &str, file: &mut BTreeMap<String, Value>) {
     let spec = cluster.spec;
-    if spec.tls.client.mode.is_encrypted() {
+    if spec.tls.client.mode().is_encrypted() {
         let mut security = json!({
             "cert-file": format!("{SERVER_TLS_DIR}/tls.crt"),
             "key-file": format!("{SERVER_TLS_DIR}/tls.key"),
         });
-        if spec.tls.client.client_auth {
+        if spec.tls.client.requires_certificate() {
             security["client-cert-auth"] = Value::from(true);
             security["trusted-ca-file"] = Value::from(format!("{SERVER_TLS_DIR}/ca.crt"));
         }
@@ -201,7 +201,7 @@ fn add_mirror_settings(cluster: &Cluster<'_>, file: &mut BTreeMap<String, Value>
         set("cert", format!("{MIRROR_TLS_DIR}/tls.crt"));
         set("key", format!("{MIRROR_TLS_DIR}/tls.key"));
     }
-    if spec.auth.enabled {
+    if spec.auth.is_enabled() {
         set("user", "root".to_owned());
         set("password-file", format!("{MIRROR_PASSWORD_DIR}/password"));
     }

@@ -113,7 +113,7 @@ impl Cluster<'_> {
     /// The client URLs of a member, one for each scheme that it serves.
     pub fn client_urls(&self, member: &str) -> Vec<String> {
         let host = self.host(member);
-        let schemes = self.spec.tls.client.mode.schemes().iter();
+        let schemes = self.spec.tls.client.mode().schemes().iter();
         schemes.map(|scheme| client_url(scheme, &host)).collect()
     }
 

@@ -60,11 +60,11 @@ pub fn history_secrets(cluster: &Cluster<'_>, store: &BackupStore) -> Vec<String
     let secrets = [
         spec.tls
             .client
-            .mode
+            .mode()
             .is_encrypted()
             .then(|| cluster.tls_secrets().client),
         spec.auth
-            .enabled
+            .is_enabled()
             .then(|| names::operator_secret(cluster.name)),
         store.credentials_secret().map(ToOwned::to_owned),
         store.ca_secret().map(ToOwned::to_owned),
@@ -165,7 +165,7 @@ fn history_access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> PodAcces
         }
     }
 
-    if cluster.spec.auth.enabled {
+    if cluster.spec.auth.is_enabled() {
         access.set_env("ETCDCTL_USER", names::OPERATOR_USER);
         access
             .env_vars

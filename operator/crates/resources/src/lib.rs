@@ -11,6 +11,7 @@
 //! # }
 //! ```
 
+mod client_environment;
 mod config_file;
 mod context;
 mod history;
@@ -23,6 +24,7 @@ mod proxy;
 mod shared;
 mod third_party;
 
+pub use client_environment::client_environment;
 pub use config_file::{
     CONFIG_DIR, CONFIG_FILE, DATA_DIR, MemberStart, VOLUME_DIR, config_file,
     initial_cluster_for_new_member, serves_client_tls,

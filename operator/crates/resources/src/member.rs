@@ -218,7 +218,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
     let secrets = cluster.tls_secrets();
     for (is_encrypted, name, secret, dir) in [
         (
-            spec.tls.client.mode.is_encrypted(),
+            spec.tls.client.mode().is_encrypted(),
             "server-tls",
             secrets.server,
             SERVER_TLS_DIR,
@@ -241,7 +241,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
             .tls_secret_ref
             .as_ref()
             .map(|secret| secret.name.clone());
-        let root = spec.auth.enabled.then(|| cluster.root_secret());
+        let root = spec.auth.is_enabled().then(|| cluster.root_secret());
         for (name, secret, dir) in [
             ("mirror-tls", tls, MIRROR_TLS_DIR),
             ("mirror-root", root, MIRROR_PASSWORD_DIR),
@@ -393,7 +393,7 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         volumes,
         ..
     } = access;
-    if cluster.spec.auth.enabled {
+    if cluster.spec.auth.is_enabled() {
         env_vars.push(cluster.root_password_variable());
     }
     mounts.extend(base_mounts());
@@ -460,12 +460,17 @@ pub fn claim(cluster: &Cluster<'_>, member: &str) -> PersistentVolumeClaim {
     }
 }
 
-/// A PVC's metadata with the labels and annotations of `spec.storage`, and a record of them.
+/// A PVC's metadata with the labels and annotations of `spec.storage`, a record of them, and the
+/// cluster's access settings.
 fn custom_claim_metadata(cluster: &Cluster<'_>, member: &str) -> ObjectMeta {
     let storage = &cluster.spec.storage;
     let mut metadata = cluster.retained_metadata(&names::claim(member));
     add_metadata(&mut metadata, &storage.labels, &storage.annotations);
     label(&mut metadata, names::MEMBER_LABEL, member);
+    if let Some(access) = cluster.spec.access() {
+        let text = json!(access).to_string();
+        annotate(&mut metadata, names::ACCESS_ANNOTATION, &text);
+    }
 
     let mut custom = ObjectMeta::default();
     add_metadata(&mut custom, &storage.labels, &storage.annotations);
@@ -487,13 +492,10 @@ pub fn claim_metadata_patch(
     member: &str,
     live: &ObjectMeta,
 ) -> Option<Value> {
-    let record = |metadata: &ObjectMeta| {
-        metadata
-            .annotations
-            .as_ref()?
-            .get(names::CUSTOM_METADATA_ANNOTATION)
-            .cloned()
-    };
+    let annotation =
+        |metadata: &ObjectMeta, key: &str| metadata.annotations.as_ref()?.get(key).cloned();
+    let record = |metadata: &ObjectMeta| annotation(metadata, names::CUSTOM_METADATA_ANNOTATION);
+    let access = |metadata: &ObjectMeta| annotation(metadata, names::ACCESS_ANNOTATION);
     let desired = custom_claim_metadata(cluster, member);
     let has_label = |key: &str| {
         let value = |metadata: &ObjectMeta| metadata.labels.as_ref()?.get(key).cloned();
@@ -504,7 +506,10 @@ pub fn claim_metadata_patch(
         names::CLUSTER_LABEL,
         names::MEMBER_LABEL,
     ];
-    if record(live) == record(&desired) && keys.into_iter().all(has_label) {
+    if record(live) == record(&desired)
+        && access(live) == access(&desired)
+        && keys.into_iter().all(has_label)
+    {
         return None;
     }
 

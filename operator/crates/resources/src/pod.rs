@@ -230,7 +230,7 @@ impl PodAccess {
             self.settings["tlsDirectory"] = CLIENT_TLS_DIR.into();
             self.mount_secret("client-tls", &cluster.tls_secrets().client, CLIENT_TLS_DIR);
         }
-        if cluster.spec.auth.enabled {
+        if cluster.spec.auth.is_enabled() {
             self.env_vars
                 .push(cluster.operator_password_variable("METASTORE_OPERATOR_PASSWORD"));
         }

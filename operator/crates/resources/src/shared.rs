@@ -346,7 +346,7 @@ pub fn server_alt_names(cluster: &Cluster<'_>) -> Vec<String> {
     // A warm standby connects to the headless Service, which also lists members that are not ready.
     alt_names.extend(qualified_names(cluster, &names::peer_service(cluster.name)));
     alt_names.extend(peer_alt_names(cluster));
-    alt_names.extend(cluster.spec.tls.client.alt_names.iter().cloned());
+    alt_names.extend(cluster.spec.tls.client.alt_names().iter().cloned());
     alt_names
 }
 

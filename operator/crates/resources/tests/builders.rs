@@ -475,7 +475,7 @@ fn pod_annotations_can_disable_sidecar_injection() {
 #[test]
 fn certificates_include_alt_names_and_ip_addresses() {
     let mut spec = secure_spec();
-    spec.tls.client.alt_names = vec!["store.example.org".into(), "192.0.2.7".into()];
+    spec.tls.client.alt_names = Some(vec!["store.example.org".into(), "192.0.2.7".into()]);
     let capabilities = Capabilities {
         cert_manager: true,
         prometheus: false,

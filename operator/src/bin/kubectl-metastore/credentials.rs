@@ -69,6 +69,7 @@ pub(crate) async fn client_secrets(
     user: Option<&str>,
 ) -> anyhow::Result<ClientSecrets> {
     let cluster = plugin.cluster(name).await?;
+    let spec = cluster.spec_in_effect();
     let mut secrets = ClientSecrets {
         tls_dir: None,
         login: None,
@@ -85,10 +86,10 @@ pub(crate) async fn client_secrets(
     // While TLS is being enabled, the spec is ahead of the members.
     let endpoint = cluster.status.as_ref().and_then(|it| it.endpoint.as_ref());
     let is_plaintext = endpoint.is_some_and(|url| url.starts_with("http:"));
-    if cluster.spec.tls.client.mode.is_encrypted() && (has_certificate || !is_plaintext) {
+    if spec.tls.client.mode().is_encrypted() && (has_certificate || !is_plaintext) {
         let secret = match user {
             Some(user) if has_certificate => names::user_secret(user),
-            _ => cluster.spec.tls_secrets(name).client,
+            _ => spec.tls_secrets(name).client,
         };
         let secret: Secret = plugin.get(&secret).await?;
         let dir = tempfile::Builder::new()
@@ -100,8 +101,8 @@ pub(crate) async fn client_secrets(
         secrets.tls_dir = Some(dir);
     }
 
-    if cluster.spec.auth.enabled && !has_certificate {
-        let reference = cluster.spec.auth.root_secret_ref.as_ref();
+    if spec.auth.is_enabled() && !has_certificate {
+        let reference = spec.auth.root_secret_ref.as_ref();
         let secret = match (user, reference) {
             (Some(user), _) => names::user_secret(user),
             (None, Some(reference)) => reference.name.clone(),

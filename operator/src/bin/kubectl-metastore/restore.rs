@@ -205,7 +205,7 @@ async fn restored_spec(
                 Err(error) => {
                     return Err(error.context(
                         "the original cluster is gone, and its settings cannot be read. Pass them \
-                         with --spec: the defaults have no client TLS and no authentication",
+                         with --spec",
                     ));
                 }
             }

@@ -376,7 +376,8 @@ async fn shell_connects_to_the_leader_if_its_pod_is_serving() {
 #[tokio::test]
 async fn shell_uses_tls_only_once_the_status_has_a_tls_endpoint() {
     let harness = three_member_cluster().await;
-    harness.spec()["tls"] = json!({"client": {"mode": "Required"}, "issuer": {"operatorCA": {}}});
+    harness.world().object_mut("metastoreclusters/c")["status"]["access"]["clientTLSMode"] =
+        json!("Permissive");
     let name = names::client_secret("c");
     let data = json!({"ca.crt": "eA==", "tls.crt": "eA==", "tls.key": "eA=="});
     harness.insert(

@@ -188,7 +188,8 @@ async fn cluster_recovers_from_its_volumes_and_spec() {
         |world| world.all("statefulsets").count() == 3,
     )
     .await;
-    for path in harness.paths("configmaps") {
+    for path in harness.paths("statefulsets") {
+        let path = path.replace("statefulsets", "configmaps");
         let config = harness.get(&path)["data"][CONFIG_FILE].clone();
         let mut lines = config.as_str().unwrap().lines();
         let urls = lines

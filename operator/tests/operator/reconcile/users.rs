@@ -101,7 +101,9 @@ impl Fixture {
     }
 
     pub(super) async fn with_harness(harness: Harness) -> Self {
-        let spec = serde_json::from_value(example("secure-cluster.yaml")["spec"].take()).unwrap();
+        let object: MetaStoreCluster =
+            serde_json::from_value(example("secure-cluster.yaml")).unwrap();
+        let spec = object.spec_in_effect();
         let platform = PlatformSettings::default();
         let ca = CertificateAuthority {
             current: new_ca(&cluster(&spec, &platform)).unwrap(),
@@ -213,7 +215,7 @@ impl Fixture {
             uid: self.uid,
             ..cluster(&self.spec, &self.platform)
         };
-        let uses_tls = self.spec.tls.client.mode.is_encrypted() && !self.is_enabling_tls;
+        let uses_tls = self.spec.tls.client.mode().is_encrypted() && !self.is_enabling_tls;
         let result = sync_users(&self.harness.context, &cluster, uses_tls, admin, now);
         Box::pin(result).await.unwrap();
     }
@@ -703,7 +705,7 @@ async fn status_says_why_no_certificate_can_be_issued() {
     let mut fixture = Fixture::with_certificate().await;
     fixture.set_issuer(json!({"secrets": {"server": "s", "peer": "p", "client": "c"}}));
     for (client_auth, field) in [(true, "tls.issuer.secrets"), (false, "clientAuth")] {
-        fixture.spec.tls.client.client_auth = client_auth;
+        fixture.spec.tls.client.client_auth = Some(client_auth);
         fixture.sync().await;
         assert_eq!(fixture.ready_condition(), "False CertificateUnavailable");
         fixture.assert_message_contains(field);

@@ -108,9 +108,9 @@ spec:
   replicas: 3
   pods: {resources: $resources}
   config: {compaction: {retention: 1m}}
-  auth: {rootSecretRef: {name: etcd-root}}
+  auth: {enabled: true, rootSecretRef: {name: etcd-root}}
   tls:
-    client: {altNames: [etcd, etcd-0.etcd-headless, etcd-1.etcd-headless, etcd-2.etcd-headless]}
+    client: {mode: Required, altNames: [etcd, etcd-0.etcd-headless, etcd-1.etcd-headless, etcd-2.etcd-headless]}
     issuer: {operatorCA: {rotationPause: 90s}}
   bootstrap:
     mirror:

@@ -14,6 +14,16 @@ install_cluster_chart() {
     helm test team
 }
 step "helm creates a cluster" install_cluster_chart
+upgrade_without_values() {
+    local before
+    before=$(field msc team '{.status.access}')
+    deploy_team_chart --set spec.replicas=1 --set spec.tls=null
+    output_is "" field msc team '{.spec.tls.client.clientAuth}'
+    eventually "the cluster has converged" has_converged team 1
+    output_is "$before" field msc team '{.status.access}'
+    helm test team
+}
+step "an upgrade without the TLS values changes nothing" upgrade_without_values
 # The new member is scheduled onto a node that is already down, which takes Kubernetes 50 s to
 # detect.
 new_member_on_lost_node() {

@@ -42,6 +42,11 @@ rejects_unauthenticated_clients() {
     curl -fsS --insecure --max-time 30 --cert "$work/tls.crt" --key "$work/tls.key" "$url"
     if curl -fsS --insecure --max-time 30 "$url"; then return 1; fi
     in_shell example metastorectl auth status | grep "Authentication Status: true"
+
+    # Leaving a setting out must not turn it off.
+    patch_cluster example 3 '{"spec":{"tls":null}}'
+    output_is "true Required true" field msc example \
+        '{.status.access.authEnabled} {.status.access.clientTLSMode} {.status.access.clientAuth}'
 }
 step "the cluster rejects unauthenticated clients" rejects_unauthenticated_clients
 

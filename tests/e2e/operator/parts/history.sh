@@ -29,6 +29,8 @@ spec:
   replicas: 3
   storage: {size: 1Gi}
   pods: {resources: $resources}
+  auth: {enabled: false}
+  tls: {client: {mode: Disabled}}
   networkPolicy: {clientPodLabels: {app: checkout}}
   history: {storeRef: {name: archive}, interval: 1s}
 YAML

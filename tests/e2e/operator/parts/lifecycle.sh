@@ -171,7 +171,7 @@ create_plain_cluster() {
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata: {name: plain}
-spec: {replicas: 3, storage: {size: 1Gi}, pods: {resources: $resources}}
+spec: {replicas: 3, storage: {size: 1Gi}, pods: {resources: $resources}, $open}
 YAML
     eventually "three members serve" has_converged plain 3
     in_shell plain metastorectl put greeting hello
@@ -272,7 +272,7 @@ YAML
 step "the volumes grow before writes stop" grow_volumes
 
 # --- TLS and authentication
-apply_example secure-cluster.yaml >/dev/null
+apply_example secure-cluster.yaml '"replicas": 1' >/dev/null
 step "a cluster with TLS and users" kubectl wait --for=condition=AllMembersReady msc/secure --timeout="${timeout_seconds}s"
 put_as_root() { in_shell secure metastorectl put secret word; }
 step "root writes with TLS" eventually "root may write" put_as_root

@@ -32,6 +32,8 @@ accept_manifests() {
     compgen -G "$directory/docs_guides_operator-guide.md:*"
 
     cp examples/kubernetes/*.yaml "$directory"
+    helm template guides charts/metastore-cluster --namespace guides --skip-tests \
+        --values charts/metastore-cluster/values-production.yaml >"$directory/production.yaml"
     kubectl create configmap argocd-cm --dry-run=client -o yaml |
         kubectl patch --local -f - --type=merge --patch-file examples/kubernetes/argocd-health.yaml -o yaml \
             >"$directory/argocd-health.yaml"
@@ -81,7 +83,8 @@ Cluster|config: {quota: 2Gi}, storage: {size: 1Gi}|must not be larger than stora
 Cluster|config: {quota: 1Gi}, storage: {autoGrow: {maxSize: 20Gi}}|cannot raise an explicit config.quota
 Cluster|storage: {size: 10GB}|spec.storage.size
 Cluster|history: {storeRef: {name: volume}, retention: 30m}|retention must be at least 1h
-Cluster|tls: {client: {clientAuth: true}}|clientAuth needs TLS
+Cluster|tls: {client: {mode: Disabled, clientAuth: true}}|clientAuth needs TLS
+Cluster|tls: {duration: 30m, issuer: {certManager: {issuerRef: {name: ca}}}}|at least 1h
 Cluster|service: {nodePort: 30379}|need the type NodePort or LoadBalancer
 Cluster|maintenance: {window: {schedule: "0 3 * * *", duration: 1h, timeZone: Europe/Munich}}|tz database
 BackupSchedule|$references, schedule: "0 3 * * *", timeZone: Europe/Munich|tz database

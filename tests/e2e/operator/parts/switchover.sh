@@ -54,7 +54,7 @@ incarnations() { for name in "${applications[@]}"; do incarnation "$(pod_of "$na
 eval "$(guide_step 1)"
 
 start_applications() {
-    apply_example secure-cluster.yaml
+    apply_example secure-cluster.yaml '"replicas": 1, "deletion": {"policy": "Delete"}'
     kubectl apply -f "$examples/application.yaml"
     sed 's/shop/orders/g; /authentication: Certificate/d
         /name: ETCDCTL_CACERT/i\            - {name: ETCDCTL_USER, valueFrom: {secretKeyRef: {name: orders-user, key: username}}}

@@ -3,7 +3,7 @@
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{JobPhase, RetainPolicy};
 
-use crate::action::{Action, PASSWORD_RESET_TEMPLATE_PREFIX, password_reset_hash};
+use crate::action::{Action, PASSWORD_RESET_TEMPLATE_PREFIX, StateUpdate, password_reset_hash};
 use crate::classify::ClusterHealth;
 use crate::health::HealthState;
 use crate::member_facts::{is_claim_terminating, is_pod_current};
@@ -74,6 +74,18 @@ pub(crate) fn pause(context: &Context<'_>) -> Option<Step> {
         ));
     }
     Some(Step::idle(Scope::Cluster, why))
+}
+
+/// Records the authentication and client TLS settings before they take effect, so that they stay if
+/// the next spec leaves them out.
+pub(crate) fn record_access(context: &Context<'_>) -> Option<Step> {
+    let recorded = context.observed.persisted.as_ref()?.access.as_ref();
+    let access = context.spec.access().filter(|it| recorded != Some(it))?;
+
+    Some(Step::update_state(
+        StateUpdate::RecordAccess(Box::new(access)),
+        "recording the authentication and client TLS settings",
+    ))
 }
 
 /// Blocks all changes while members belong to different clusters, since a change could affect the

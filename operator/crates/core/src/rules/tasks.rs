@@ -35,7 +35,10 @@ pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
     if context.health != ClusterHealth::Healthy || context.observed.is_mirroring() {
         return None;
     }
-    match (context.spec.auth.enabled, context.observed.is_auth_enabled?) {
+    match (
+        context.spec.auth.is_enabled(),
+        context.observed.is_auth_enabled?,
+    ) {
         (true, false) => Some(
             Step::act(Action::EnableAuth, "enabling authentication")
                 .cluster_operation(reasons::ENABLING_AUTH),
@@ -216,7 +219,7 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
     }
 
     // The operator cannot log in, and would disable authentication after the cutover if it could.
-    let lacks_password = observed.is_auth_enabled == Some(true) && !context.spec.auth.enabled;
+    let lacks_password = observed.is_auth_enabled == Some(true) && !context.spec.auth.is_enabled();
     if lacks_password && (spec.revert_service.is_none() || observed.mirror.is_none()) {
         let why = "the source cluster uses authentication: set auth.enabled, and name its root \
             password in auth.rootSecretRef";
@@ -275,7 +278,7 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
         );
         return Some(finish(task, JobPhase::Succeeded, result));
     }
-    if context.spec.auth.enabled && observed.is_auth_enabled == Some(false) {
+    if context.spec.auth.is_enabled() && observed.is_auth_enabled == Some(false) {
         let why = "auth.enabled is set, but the source cluster has no users: its clients would be \
             locked out after the cutover";
         return Some(finish(task, JobPhase::Failed, why));

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn root_password_that_cannot_be_set_blocks_neither_users_nor_members() {
     let (mut spec, mut observed) = healthy_cluster(3);
-    spec.auth.enabled = true;
+    spec.auth.enabled = Some(true);
     spec.replicas = 5;
     observed.is_auth_enabled = Some(true);
     observed.login = LoginState::RootPasswordChanged;
@@ -25,7 +25,7 @@ fn root_password_that_cannot_be_set_blocks_neither_users_nor_members() {
 #[test]
 fn root_password_is_synced_from_its_secret() {
     let (mut spec, mut observed) = healthy_cluster(3);
-    spec.auth.enabled = true;
+    spec.auth.enabled = Some(true);
     observed.is_auth_enabled = Some(true);
     observed.login = LoginState::RootPasswordChanged;
     assert_eq!(next_action(&spec, &observed), Action::SetRootPassword);
@@ -102,7 +102,7 @@ fn lost_passwords_are_reset_even_if_member_list_succeeds() {
 #[test]
 fn alarms_and_auth_are_left_alone_while_mirroring() {
     let (mut spec, mut observed) = healthy_cluster(3);
-    spec.auth.enabled = true;
+    spec.auth.enabled = Some(true);
     observed.is_auth_enabled = Some(false);
     for kind in [AlarmKind::Corrupt, AlarmKind::Nospace] {
         observed.alarms = vec![Alarm {
@@ -122,7 +122,7 @@ fn alarms_and_auth_are_left_alone_while_mirroring() {
 fn auth_is_toggled_only_if_it_differs_from_the_spec() {
     let (mut spec, mut observed) = healthy_cluster(1);
     spec.auth = AuthSpec {
-        enabled: true,
+        enabled: Some(true),
         ..AuthSpec::default()
     };
     observed.is_auth_enabled = Some(false);
@@ -134,7 +134,7 @@ fn auth_is_toggled_only_if_it_differs_from_the_spec() {
     );
     observed.is_auth_enabled = Some(true);
     assert_waits(&spec, &observed);
-    spec.auth.enabled = false;
+    spec.auth.enabled = Some(false);
     assert_eq!(next_action(&spec, &observed), Action::DisableAuth);
     observed.is_auth_enabled = Some(false);
     assert_waits(&spec, &observed);

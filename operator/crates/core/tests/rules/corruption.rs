@@ -291,7 +291,7 @@ fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
 #[test]
 fn password_reset_waits_for_a_repair() {
     let mut reconciler = Reconciler::new(3);
-    reconciler.spec.auth.enabled = true;
+    reconciler.spec.auth.enabled = Some(true);
     reconciler.observed.login = LoginState::Rejected;
     reconciler.start_repair(3);
     reconciler.assert_waits_after(0);

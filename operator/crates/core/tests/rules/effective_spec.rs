@@ -106,7 +106,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
 /// settings.
 #[test]
 fn rollback_keeps_auth_and_volume_retention_settings() {
-    let good = serde_json::to_string(&ClusterSpec::default()).unwrap();
+    let good = r#"{"auth": {"enabled": false}}"#.to_owned();
     let spec_context = SpecContext {
         persisted: Some(PersistedState {
             good_spec: Some(good),
@@ -115,7 +115,7 @@ fn rollback_keeps_auth_and_volume_retention_settings() {
         ..SpecContext::default()
     };
     let mut desired = ClusterSpec::default();
-    desired.auth.enabled = true;
+    desired.auth.enabled = Some(true);
     desired.storage.retain.when_replaced = RetainPolicy::Retain;
     desired.recovery.member_replacement.enabled = false;
 
@@ -134,15 +134,15 @@ fn rollback_keeps_auth_and_volume_retention_settings() {
     };
 
     let spec = rolled_back(Some(true));
-    assert!(spec.auth.enabled);
+    assert!(spec.auth.is_enabled());
     assert_eq!(spec.storage.retain, desired.storage.retain);
     assert_eq!(spec.recovery, desired.recovery);
     assert!(
-        rolled_back(None).auth.enabled,
+        rolled_back(None).auth.is_enabled(),
         "auth may already be enabled"
     );
     assert!(
-        !rolled_back(Some(false)).auth.enabled,
+        !rolled_back(Some(false)).auth.is_enabled(),
         "enabling auth waits for a good spec"
     );
 }

@@ -180,7 +180,7 @@ fn archive_is_unhealthy_if_its_test_restore_never_finishes() {
 fn client_pods_use_tls_once_all_members_serve_tls() {
     let (mut spec, mut observed) = healthy_cluster(3);
     assert!(!observed.service_uses_tls(&spec));
-    spec.tls.client.mode = ClientTlsMode::Permissive;
+    spec.tls.client.mode = Some(ClientTlsMode::Permissive);
     assert!(observed.service_uses_tls(&spec));
     observed.members[2].lacks_tls = true;
     assert!(!observed.service_uses_tls(&spec));

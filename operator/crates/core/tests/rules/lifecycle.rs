@@ -172,7 +172,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
         ),
         (
             |spec, _| {
-                spec.auth.enabled = true;
+                spec.auth.enabled = Some(true);
                 let name = "nowhere".into();
                 spec.auth.root_secret_ref = Some(LocalReference { name });
             },
@@ -354,34 +354,14 @@ fn mistyped_version_of_a_new_cluster_can_be_corrected() {
 }
 
 #[test]
-fn recreated_cluster_neither_exposes_nor_mistakes_its_predecessors_data() {
-    type Change = fn(&mut ClusterSpec, &mut ClusterSpec);
-    let cases: [(Change, &str); 3] = [
-        (
-            |earlier, _| earlier.auth.enabled = true,
-            "requires authentication",
-        ),
-        (
-            |earlier, _| earlier.tls.client.mode = metastore_operator_api::ClientTlsMode::Required,
-            "requires TLS",
-        ),
-        (
-            |_, new| new.bootstrap.mirror = Some(MirrorBootstrap::default()),
-            "instead of the source's",
-        ),
-    ];
-    for (change, message) in cases {
-        let (mut spec, mut observed) = healthy_cluster(3);
-        let mut earlier = spec.clone();
-        change(&mut earlier, &mut spec);
-        observed.persisted.as_mut().unwrap().good_spec = serde_json::to_string(&earlier).ok();
-        assert_eq!(
-            condition_of(&decide(&spec, &observed, now()), "Accepted").0,
-            "True"
-        );
+fn recreated_mirror_does_not_serve_its_predecessors_data() {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    observed.persisted.as_mut().unwrap().good_spec = serde_json::to_string(&spec).ok();
+    spec.bootstrap.mirror = Some(MirrorBootstrap::default());
+    let decision = decide(&spec, &observed, now());
+    assert_condition(&decision, "Accepted", "True", "AsExpected");
 
-        observed.uid = "recreated".into();
-        let decision = assert_waits(&spec, &observed);
-        assert!(decision.why.contains(message), "{}", decision.why);
-    }
+    observed.uid = "recreated".into();
+    let why = assert_waits(&spec, &observed).why;
+    assert!(why.contains("instead of the source's"), "{why}");
 }

@@ -23,6 +23,7 @@ use metastore_operator_core::{
     task_wait_reason,
 };
 
+mod access;
 mod auth;
 mod corruption;
 mod effective_spec;
