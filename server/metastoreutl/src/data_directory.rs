@@ -32,6 +32,8 @@ pub(super) struct OpenDirectory {
     pub reader: Reader,
     pub applied: AppliedState,
     pub log: RaftLog,
+    /// The damage that the member has recorded, or that opening the Raft log has revealed.
+    pub known_damage: Vec<String>,
     /// Declared last, so that it outlives the store and the Raft log.
     _overlay: Option<Overlay>,
 }
@@ -91,11 +93,18 @@ impl OpenDirectory {
             LogOptions::default(),
         )?;
 
+        let mut known_damage = Vec::new();
         if let Some(problem) = Health::open(&member_directory, Vec::new())?.problem() {
-            tracing::warn!(problem, "the data of this member is damaged or incomplete");
+            known_damage.push(format!(
+                "the data of this member is damaged or incomplete: {problem}"
+            ));
         }
         if log.has_lost_tail() {
-            tracing::warn!("the Raft log has lost its tail: acknowledged writes may be missing");
+            let text = "the Raft log has lost its tail: acknowledged writes may be missing";
+            known_damage.push(text.to_owned());
+        }
+        for damage in &known_damage {
+            tracing::warn!("{damage}");
         }
 
         let storage = EngineDirectory::new(engine, &member_directory)?.open()?;
@@ -107,6 +116,7 @@ impl OpenDirectory {
             reader,
             applied,
             log,
+            known_damage,
             _overlay: None,
         })
     }

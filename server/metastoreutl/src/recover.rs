@@ -34,6 +34,9 @@ use self::replay::Recovered;
 use crate::print::print_line;
 use crate::{Failure, progress};
 
+/// Exit status if the snapshot may lack acknowledged writes, as in `metastore-history`.
+const EXIT_INCOMPLETE: u8 = 3;
+
 pub(super) fn run(
     paths: &[PathBuf],
     wal_directories: &[PathBuf],
@@ -71,11 +74,17 @@ pub(super) fn run(
     })?;
 
     print_choice(&ends, &recovered);
-    print_result(&lineage, &history, &recovered);
+    let is_complete = print_result(&lineage, &history, &recovered);
     match output {
         Some(output) => progress::spin("Writing", || output.write(&recovered.store.engine))
             .map(|path| print_line(format!("Wrote {}", path.display())))?,
         None => print_line("Nothing was written: pass --output FILE to write the snapshot"),
+    }
+    if !is_complete {
+        return Err(Failure {
+            text: "the result is not complete; see the Lost and Uncertain lines".to_owned(),
+            status: EXIT_INCOMPLETE,
+        });
     }
     Ok(())
 }
@@ -174,7 +183,8 @@ fn print_choice(ends: &[(&Directory, Option<LogPosition>)], recovered: &Recovere
     }
 }
 
-fn print_result(lineage: &Lineage<'_>, history: &History<'_>, recovered: &Recovered) {
+/// Prints what was recovered. Returns whether it has every acknowledged write.
+fn print_result(lineage: &Lineage<'_>, history: &History<'_>, recovered: &Recovered) -> bool {
     let Recovered {
         end,
         source,
@@ -235,6 +245,7 @@ fn print_result(lineage: &Lineage<'_>, history: &History<'_>, recovered: &Recove
         (true, false) => "Result: POSSIBLY INCOMPLETE",
         (false, _) => "Result: INCOMPLETE",
     });
+    lost.is_empty() && uncertain.is_empty()
 }
 
 /// The snapshot file. It gets its final name only once it is complete and synced.

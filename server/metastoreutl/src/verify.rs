@@ -60,6 +60,9 @@ pub(super) fn run(path: &Path, wal_directory: Option<&Path>) -> Result<(), Failu
     let mut findings = Findings::default();
     if path.is_dir() {
         let directory = OpenDirectory::open_for_reading(path, wal_directory)?;
+        for damage in &directory.known_damage {
+            findings.problem(damage.clone());
+        }
         progress::spin("Verifying the Raft log", || {
             check_log(&directory, &mut findings)
         })?;

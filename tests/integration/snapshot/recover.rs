@@ -100,7 +100,9 @@ impl Run {
 
     async fn restore(&self, result: &str) -> Member {
         self.assert_says(&[result]);
-        assert!(self.output.success, "{}", self.output.combined());
+        let is_complete = ![INCOMPLETE, POSSIBLY_INCOMPLETE].contains(&result);
+        let output = &self.output;
+        assert_eq!(output.success, is_complete, "{}", output.combined());
         start_restored(Binary::MetaStore, &self.file, &[]).await
     }
 }
@@ -314,6 +316,26 @@ async fn a_damaged_log_is_used_up_to_the_first_entry_that_is_needed_and_missing(
 
         fs::remove_dir_all(&log).unwrap();
         assert_has_keys(&recover(&data).restore(POSSIBLY_INCOMPLETE).await, 1).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn verify_fails_if_the_log_has_lost_its_tail() {
+    with_test_timeout(async {
+        let member = member_with_unflushed_writes().await;
+        let verify = || try_run(&metastoreutl(), &["verify", to_str(member.data_dir())]);
+        assert!(verify().success, "{}", verify().combined());
+
+        let (segment, offset) = find(&log_directory(&member), &large(2)).remove(0);
+        overwrite(&segment, offset, &vec![0; 200_000]);
+        let output = verify();
+        assert!(!output.success, "{}", output.combined());
+        assert!(
+            output
+                .stderr
+                .contains("problems found\nthe Raft log has lost its tail")
+        );
     })
     .await;
 }

@@ -48,7 +48,8 @@ if ctl 10.0.0.4:2379 scrub 2>&1; then die "the scrub has found nothing"; fi
 # Which table has the flipped bit decides whether this succeeds.
 if follow span operations/recovery.md rescue.db URL 10.0.0.4:2379 2>&1; then metastoreutl verify rescue.db; fi
 stop metastore-4
-follow block operations/recovery.md "metastoreutl recover" "/mnt/a /mnt/b /mnt/c" 4/metastore 2>&1
+# The flipped bit also decides whether the result is complete.
+follow block operations/recovery.md "metastoreutl recover" "/mnt/a /mnt/b /mnt/c" 4/metastore 2>&1 || [ $? = 3 ]
 for machine in 1 2 3; do restore "$machine" recovered.db recovered; done
 start_cluster metastore
 output_is kept value "$all" key
