@@ -7,7 +7,7 @@
 //! An unresponsive endpoint is tried last until it recovers. A request fails over to the next
 //! endpoint if it was never sent, or if a learner or leaderless member rejected it. Idempotent
 //! requests are also retried when the response is lost. As in clientv3, a write whose response is
-//! lost is never retried, because it may have been executed.
+//! lost is never retried, because it may have been executed. The module `retry` has these rules.
 //!
 //! With a [`Verifier`], a request also fails over from an endpoint that belongs to another cluster.
 
@@ -15,6 +15,7 @@ mod body;
 mod credentials;
 mod endpoint;
 mod options;
+mod retry;
 mod verifier;
 
 use std::io;
@@ -25,6 +26,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
+use futures::channel::mpsc;
 use futures::future::{BoxFuture, FutureExt};
 use futures::{StreamExt, stream};
 use http::request::Parts;
@@ -37,15 +39,11 @@ use metastore_proto::LeaseId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, StatusRequest,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, watch_request,
 };
-use metastore_proto::retry::{
-    UNSENT_PREFIX, is_idempotent, is_member_unavailable, is_rejected_by_learner,
-    is_rejected_without_leader,
-};
+use metastore_proto::retry::{UNSENT_PREFIX, is_idempotent};
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -60,19 +58,16 @@ pub use verifier::{
 
 use body::{ReplayBuffer, decode, request, responses};
 use endpoint::{Endpoint, with_idle_timeout};
+use retry::{Failure, Next, Policy, RECONNECT_BACKOFF, RETRY_BACKOFF, Round};
 use verifier::VerifyAgain;
 
-/// Backoff between rounds over all endpoints, as in clientv3.
-const RETRY_BACKOFF: Duration = Duration::from_millis(25);
-/// Maximum rounds over all endpoints, as in clientv3.
-const ROUNDS_MAX: u32 = 100;
-/// How long a request is retried, unless it is a read that is waiting for a quorum.
-const RETRY_TIME_MAX: Duration = RETRY_BACKOFF.saturating_mul(ROUNDS_MAX);
 /// Timeout for a login. Requests that need a token wait for the login, so a hung login would block
 /// them forever if they have no deadline.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum retries after `AuthOldRevision`.
 const OLD_REVISION_RETRIES_MAX: u32 = 10;
+/// Capacity for the messages that follow the first one on a request stream.
+const QUEUED_MESSAGES_MAX: usize = 16;
 /// Header that makes a leaderless member reject the request immediately instead of waiting for an
 /// election.
 const REQUIRE_LEADER_HEADER: &str = "hasleader";
@@ -461,7 +456,7 @@ impl Cluster {
         headers: &HeaderMap,
         create: WatchCreateRequest,
     ) -> Result<ClusterWatch, Status> {
-        let (body, keep_open) = open_ended_body(&WatchRequest::create(create));
+        let (body, requests) = open_ended_body(&WatchRequest::create(create));
         let request = request(rpc::WATCH.path(), headers, body);
         let timeout = self.0.options.failover_timeout;
         let (response, endpoint) = self.send(None, timeout, request, false).await?;
@@ -470,7 +465,7 @@ impl Cluster {
             _watch_ref: Arc::clone(&endpoint.watches),
             endpoint,
             can_fail_over: self.endpoint_count() > 1,
-            _keep_open: keep_open,
+            requests,
         })
     }
 
@@ -529,7 +524,11 @@ impl Cluster {
             &messages,
             true,
         );
-        let attempt = tokio::time::timeout(LOGIN_TIMEOUT, attempt).await;
+        let timeout = match self.0.options.wait_for_connection {
+            Some(_) => Duration::MAX,
+            None => LOGIN_TIMEOUT,
+        };
+        let attempt = tokio::time::timeout(timeout, attempt).await;
         let attempt = attempt.unwrap_or_else(|_| Err(Status::unavailable("the login timed out")));
 
         let response = match attempt {
@@ -601,7 +600,7 @@ impl Cluster {
         .boxed()
     }
 
-    /// Tries each endpoint in turn, following the retry policy at the top of this file.
+    /// Tries each endpoint in turn, for as long as the [`Policy`] allows.
     async fn route(
         &self,
         preferred: Option<&str>,
@@ -611,19 +610,15 @@ impl Cluster {
         is_unary: bool,
     ) -> RouteResult {
         let path = parts.uri.path();
-        let may_retry = is_idempotent(path);
+        let policy = self.policy(path, timeout);
         let may_fail_over = parts.extensions.get::<NoFailover>().is_none();
-        let deadline = Instant::now() + RETRY_TIME_MAX;
-        let mut rounds = 0;
         let mut skip_leaderless =
             (is_unary || path == rpc::RANGE_STREAM.path()) && preferred.is_none();
+        let mut report_wait = self.0.options.wait_for_connection;
+        let started = Instant::now();
+        let mut earlier_rounds = 0;
 
         loop {
-            let mut last_error = Status::unavailable("there is no address available");
-            let mut any_leaderless = false;
-            let mut any_reachable = false;
-            let mut wrong_endpoints = 0;
-
             let mut endpoints = self.endpoints_by_preference(preferred);
             if !may_fail_over {
                 endpoints.truncate(1);
@@ -632,23 +627,23 @@ impl Cluster {
             // A watch on a leaderless member gets no events.
             let requires_leader = path == rpc::WATCH.path() || skip_leaderless && count > 1;
 
+            let mut failures = Vec::new();
+            let mut last_error = Status::unavailable("there is no address available");
+            let mut unreachable = Vec::new();
             for (position, endpoint) in endpoints.into_iter().enumerate() {
                 if let Some(chosen) = parts.extensions.get::<ChosenEndpoint>() {
-                    chosen.store(Some(Arc::new((
-                        endpoint.clone(),
-                        endpoint.transferred_bytes(),
-                    ))));
+                    let bytes = endpoint.transferred_bytes();
+                    chosen.store(Some(Arc::new((endpoint.clone(), bytes))));
                 }
-
-                let request = next_request(parts, messages, requires_leader);
 
                 // On the last endpoint, a unary call keeps waiting past the failover timeout. A
                 // stream is allowed to time out even on the last endpoint, because the caller will
                 // reopen the stream.
-                let can_fail_over = may_retry && (position + 1 < count || !is_unary);
+                let can_fail_over = policy.is_idempotent && (position + 1 < count || !is_unary);
+                let request = next_request(parts, messages, requires_leader);
                 let response =
                     endpoint.send_with_timeout(timeout, request, is_unary, messages, can_fail_over);
-                let status = match response.await {
+                last_error = match response.await {
                     Ok(response) => {
                         messages.stop_buffering();
                         return Ok((response, endpoint));
@@ -656,46 +651,53 @@ impl Cluster {
                     Err(status) => status,
                 };
 
-                if wrong_cluster_reason(&status).is_some() && messages.cancel_if_unsent() {
-                    wrong_endpoints += 1;
-                    last_error = status;
-                    continue;
+                let failure = Failure::classify(&last_error, messages.cancel_if_unsent());
+                if !policy.may_resend(failure, count) {
+                    return Err(last_error);
                 }
-
-                let is_leaderless = is_rejected_without_leader(&status);
-                any_leaderless |= is_leaderless;
-                let is_rejected = count > 1 && (is_leaderless || is_rejected_by_learner(&status));
-                let is_unsent =
-                    !is_rejected && is_member_unavailable(&status) && messages.cancel_if_unsent();
-                if is_unsent {
+                if failure == Failure::Unsent {
                     endpoint.mark_failed();
-                    last_error =
-                        Status::unavailable(format!("{UNSENT_PREFIX}{}\"", status.message()));
-                } else if is_rejected || may_retry && is_member_unavailable(&status) {
-                    any_reachable = true;
-                    last_error = status;
-                } else {
-                    return Err(status);
+                    let reason = last_error.message();
+                    unreachable.push(format!("{}: {reason}", endpoint.name));
+                    last_error = Status::unavailable(format!("{UNSENT_PREFIX}{reason}\""));
+                }
+                failures.push(failure);
+            }
+
+            let round = Round {
+                failures: &failures,
+                skipped_leaderless: skip_leaderless,
+                earlier_rounds,
+                elapsed: started.elapsed(),
+            };
+            match policy.after(&round) {
+                _ if !may_fail_over => return Err(last_error),
+                Next::GiveUp => return Err(last_error),
+                Next::AllowLeaderless => skip_leaderless = false,
+                Next::Retry => {
+                    earlier_rounds += 1;
+                    tokio::time::sleep(RETRY_BACKOFF).await;
+                }
+                Next::WaitForConnection => {
+                    if let Some(report) = report_wait.take() {
+                        report(&unreachable.join("; "));
+                    }
+                    earlier_rounds = 0;
+                    tokio::time::sleep(RECONNECT_BACKOFF).await;
                 }
             }
+        }
+    }
 
-            if !may_fail_over || wrong_endpoints == count.max(1) {
-                return Err(last_error);
-            }
-            if skip_leaderless && any_leaderless {
-                // No endpoint with a leader served the request. Retry without requiring a leader.
-                skip_leaderless = false;
-                continue;
-            }
-
-            rounds += 1;
-            // Without a quorum, one round can outlast the deadline, so limit the number of rounds
-            // instead.
-            let waits_for_quorum = may_retry && timeout.is_none() && any_reachable;
-            if Instant::now() >= deadline && (!waits_for_quorum || rounds >= ROUNDS_MAX) {
-                return Err(last_error);
-            }
-            tokio::time::sleep(RETRY_BACKOFF).await;
+    fn policy(&self, path: &str, failover_timeout: Option<Duration>) -> Policy {
+        let is_idempotent = is_idempotent(path);
+        Policy {
+            is_idempotent,
+            waits_for_quorum: is_idempotent && failover_timeout.is_none(),
+            // The caller of a renewal counts the new TTL from the time of the call, so a renewal
+            // that has waited for long would look as if it had already expired.
+            waits_for_connection: self.0.options.wait_for_connection.is_some()
+                && path != rpc::LEASE_KEEP_ALIVE.path(),
         }
     }
 }
@@ -731,10 +733,20 @@ pub struct ClusterWatch {
     _watch_ref: Arc<()>,
     /// Dropping this ends the request stream. Dropping only the responses would leave the watch
     /// running on the member.
-    _keep_open: oneshot::Sender<()>,
+    requests: mpsc::Sender<Bytes>,
 }
 
 impl ClusterWatch {
+    /// Requests a progress notification. Like the member, it may ignore the request: if many are
+    /// still queued, or if the watch has ended.
+    pub fn request_progress(&mut self) {
+        let request = watch_request::RequestUnion::ProgressRequest(WatchProgressRequest {});
+        let request = WatchRequest {
+            request_union: Some(request),
+        };
+        let _ = self.requests.try_send(frame::encode(&request));
+    }
+
     /// The next response.
     ///
     /// # Errors
@@ -778,12 +790,12 @@ fn token_header(token: &str) -> Result<HeaderValue, DialError> {
     HeaderValue::from_str(token).map_err(|_| DialError::Token)
 }
 
-/// Returns a request stream with one message. The stream stays open until the sender is dropped.
-fn open_ended_body(message: &impl Message) -> (Body, oneshot::Sender<()>) {
+/// Returns a request stream that begins with this message, and a sender for more. The stream stays
+/// open until the sender is dropped.
+fn open_ended_body(message: &impl Message) -> (Body, mpsc::Sender<Bytes>) {
     let first = stream::once(std::future::ready(frame::encode(message)));
-    let (keep_open, dropped) = oneshot::channel();
-    let until_closed = stream::once(dropped).filter_map(|_| std::future::ready(None));
-    (streamed(first.chain(until_closed)), keep_open)
+    let (sender, others) = mpsc::channel(QUEUED_MESSAGES_MAX);
+    (streamed(first.chain(others)), sender)
 }
 
 #[cfg(test)]
@@ -796,8 +808,10 @@ mod tests {
     use hyper::server::conn::http2;
     use hyper::service::service_fn;
     use hyper_util::rt::{TokioExecutor, TokioIo};
+    use metastore_proto::retry::is_rejected_by_learner;
     use tokio::net::TcpListener;
 
+    use super::retry::RETRY_TIME_MAX;
     use super::*;
 
     /// An endpoint that refuses connections.

@@ -36,6 +36,10 @@ pub struct DialOptions {
     pub round_robin: bool,
     /// Restricts the client to one cluster. `None`: every endpoint is trusted.
     pub verifier: Option<Arc<dyn Verifier>>,
+    /// If set, a request waits without a limit while no endpoint is reachable, like a clientv3 call
+    /// without a deadline. The function is called once for each such request, with the reason.
+    /// `None`: the request fails after a few seconds.
+    pub wait_for_connection: Option<fn(&str)>,
 }
 
 impl Default for DialOptions {
@@ -53,6 +57,7 @@ impl Default for DialOptions {
             failover_timeout: None,
             round_robin: true,
             verifier: None,
+            wait_for_connection: None,
         }
     }
 }
