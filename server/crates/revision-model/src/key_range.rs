@@ -49,6 +49,12 @@ impl KeyRange {
         }
     }
 
+    /// The keys with this prefix. An empty prefix selects every key.
+    pub fn prefix(prefix: &[u8]) -> Self {
+        let (key, range_end) = prefix_range(prefix);
+        Self::new(key, range_end)
+    }
+
     /// Every key.
     pub fn all() -> Self {
         Self {
@@ -110,8 +116,15 @@ impl KeyRange {
     }
 }
 
-/// The `range_end` that selects all keys with `prefix`, like etcd's `GetPrefixRangeEnd`. Use it
-/// with `key = prefix`, or with `key = "\0"` if the prefix is empty.
+/// The `key` and `range_end` of a request for the keys with this prefix. An empty prefix selects
+/// every key.
+pub fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
+    let key: &[u8] = if prefix.is_empty() { b"\0" } else { prefix };
+    (Bytes::copy_from_slice(key), prefix_end(prefix))
+}
+
+/// The `range_end` that selects all keys with `prefix`, like etcd's `GetPrefixRangeEnd`. If the
+/// prefix may be empty, use [`prefix_range`].
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -129,6 +142,12 @@ mod tests {
 
     fn range(key: &'static str, end: &'static str) -> KeyRange {
         KeyRange::new(key.into(), end.into())
+    }
+
+    #[test]
+    fn an_empty_prefix_selects_every_key() {
+        assert_eq!(KeyRange::prefix(b""), KeyRange::all());
+        assert_eq!(KeyRange::prefix(b"a"), range("a", "b"));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use metastore_grpc::in_process::LocalService;
 use metastore_grpc::rpc;
 use metastore_proto::KeyValue;
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest};
-use metastore_revision_model::{key_encoding, prefix_end};
+use metastore_revision_model::{key_encoding, prefix_range};
 use serde_json::{Map, Value, json};
 
 use super::conditions::Conditions;
@@ -155,14 +155,6 @@ impl<S: LocalService> RequestContext<S> {
         set_revision(response.headers_mut(), revision);
         Ok(response)
     }
-}
-
-/// Returns the range of a prefix. An empty prefix selects all keys.
-fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
-    if prefix.is_empty() {
-        return (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
-    }
-    (Bytes::copy_from_slice(prefix), prefix_end(prefix))
 }
 
 fn next_page_url(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: bool) -> String {

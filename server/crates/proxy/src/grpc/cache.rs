@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
+use metastore_revision_model::{KeyRange, RangeEnd};
 use parking_lot::Mutex;
 
 /// Maximum entries, as in etcd.
@@ -15,39 +16,6 @@ const ENTRIES_MAX: usize = 2048;
 const BYTES_MAX: usize = 64 << 20;
 /// A larger response is not cached, because it would evict many others.
 const RESPONSE_BYTES_MAX: usize = BYTES_MAX / 64;
-const UNBOUNDED_END: &[u8] = b"\0";
-
-/// A key, or a range of keys, in etcd's `key`/`range_end` form.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Interval {
-    /// The first key.
-    pub key: Bytes,
-    /// The exclusive end. Empty: a single key. `\0`: unbounded.
-    pub range_end: Bytes,
-}
-
-impl Interval {
-    /// Returns the interval that contains only `key`.
-    pub fn of_key(key: &Bytes) -> Self {
-        Self {
-            key: key.clone(),
-            range_end: Bytes::new(),
-        }
-    }
-
-    /// Whether the intervals have a key in common.
-    pub fn overlaps(&self, other: &Self) -> bool {
-        self.starts_before_end_of(other) && other.starts_before_end_of(self)
-    }
-
-    fn starts_before_end_of(&self, other: &Self) -> bool {
-        match &other.range_end[..] {
-            [] => self.key <= other.key,
-            UNBOUNDED_END => true,
-            end => self.key < end,
-        }
-    }
-}
 
 /// Identifies a cacheable read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +23,7 @@ pub struct CacheKey {
     /// The encoded request, with `serializable` set.
     pub encoded: Bytes,
     /// The requested key range.
-    pub interval: Interval,
+    pub range: KeyRange,
     /// The requested revision, or 0 for the latest.
     pub revision: i64,
 }
@@ -87,7 +55,7 @@ struct State {
     bytes: usize,
     compact_revision: i64,
     /// Reads in flight, and whether their range has been written to meanwhile.
-    reads: HashMap<u64, (Interval, bool)>,
+    reads: HashMap<u64, (KeyRange, bool)>,
 }
 
 struct Entry {
@@ -98,10 +66,12 @@ struct Entry {
 
 impl Entry {
     fn bytes(&self) -> usize {
-        let CacheKey {
-            encoded, interval, ..
-        } = &self.cache_key;
-        encoded.len() + interval.key.len() + interval.range_end.len() + self.response.len()
+        let CacheKey { encoded, range, .. } = &self.cache_key;
+        let end_bytes = match &range.end {
+            RangeEnd::Before(end) => end.len(),
+            RangeEnd::Single | RangeEnd::Open => 0,
+        };
+        encoded.len() + range.start.len() + end_bytes + self.response.len()
     }
 }
 
@@ -130,7 +100,7 @@ impl Cache {
     pub fn begin(&self, cache_key: CacheKey) -> PendingRead<'_> {
         let mut state = self.state.lock();
         let id = state.tick();
-        state.reads.insert(id, (cache_key.interval.clone(), false));
+        state.reads.insert(id, (cache_key.range.clone(), false));
         PendingRead {
             cache: self,
             id,
@@ -139,16 +109,16 @@ impl Cache {
     }
 
     /// Evicts the responses for the current revision that overlap `changed`.
-    pub fn invalidate(&self, changed: &Interval) {
+    pub fn invalidate(&self, changed: &KeyRange) {
         let mut state = self.state.lock();
-        for (interval, is_stale) in state.reads.values_mut() {
-            *is_stale |= interval.overlaps(changed);
+        for (range, is_stale) in state.reads.values_mut() {
+            *is_stale |= range.overlaps(changed);
         }
         let evicted: Vec<Bytes> = state
             .entries
             .values()
             .map(|entry| &entry.cache_key)
-            .filter(|cache_key| cache_key.revision == 0 && cache_key.interval.overlaps(changed))
+            .filter(|cache_key| cache_key.revision == 0 && cache_key.range.overlaps(changed))
             .map(|cache_key| cache_key.encoded.clone())
             .collect();
         for cache_key in evicted {
@@ -236,17 +206,14 @@ impl State {
 mod tests {
     use super::*;
 
-    fn interval(key: &'static str, range_end: &'static str) -> Interval {
-        Interval {
-            key: key.into(),
-            range_end: range_end.into(),
-        }
+    fn range(key: &'static str, range_end: &'static str) -> KeyRange {
+        KeyRange::new(key.into(), range_end.into())
     }
 
     fn cache_key_of(key: &'static str, range_end: &'static str, revision: i64) -> CacheKey {
         CacheKey {
             encoded: format!("{key} {range_end} {revision}").into(),
-            interval: interval(key, range_end),
+            range: range(key, range_end),
             revision,
         }
     }
@@ -277,7 +244,7 @@ mod tests {
             let cache_key = cache_key_of(requested.0, requested.1, 0);
             fill(&cache, &cache_key);
             assert!(is_cached(&cache, &cache_key));
-            cache.invalidate(&interval(changed.0, changed.1));
+            cache.invalidate(&range(changed.0, changed.1));
             assert_eq!(
                 is_cached(&cache, &cache_key),
                 stays_cached,
@@ -291,7 +258,7 @@ mod tests {
         let cache = Cache::default();
         let cache_key = cache_key_of("a", "", 0);
         let read = cache.begin(cache_key.clone());
-        cache.invalidate(&interval("a", ""));
+        cache.invalidate(&range("a", ""));
         read.complete(&Bytes::from_static(b"old"));
         assert_eq!(cache.get(&cache_key), CacheResult::Miss);
         // A failed read is removed from the in-flight reads.
@@ -304,7 +271,7 @@ mod tests {
         let cache = Cache::default();
         let historical_read = cache_key_of("a", "", 5);
         fill(&cache, &historical_read);
-        cache.invalidate(&interval("a", ""));
+        cache.invalidate(&range("a", ""));
         assert!(is_cached(&cache, &historical_read));
         cache.compact(5);
         assert!(is_cached(&cache, &historical_read));

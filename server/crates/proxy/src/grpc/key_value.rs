@@ -15,10 +15,11 @@ use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeStreamResponse,
     RequestOp, TxnRequest, request_op::Request,
 };
+use metastore_revision_model::KeyRange;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::cache::{Cache, CacheKey, CacheResult, Interval};
+use super::cache::{Cache, CacheKey, CacheResult};
 use super::metrics::ProxyMetrics;
 use super::namespace::Namespace;
 use super::upstream_kv::{UpstreamKv, decode, encode};
@@ -124,31 +125,28 @@ impl KeyValueProxy {
     /// reachable.
     pub async fn put(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: PutRequest = decode(message.clone())?;
-        let interval = Interval::of_key(&request.key);
+        let range = KeyRange::single(request.key.clone());
         let path = rpc::PUT.path();
         let prefix = Namespace::prefix_put;
         let strip = Namespace::strip_put;
         let forward = self
             .kv
             .write(path, headers, request, message, prefix, strip);
-        self.write(forward, &[interval]).await
+        self.write(forward, &[range]).await
     }
 
     /// Handles `DeleteRange`. Fails with the cluster's gRPC error, or `Unavailable` if no member is
     /// reachable.
     pub async fn delete_range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: DeleteRangeRequest = decode(message.clone())?;
-        let interval = Interval {
-            key: request.key.clone(),
-            range_end: request.range_end.clone(),
-        };
+        let range = KeyRange::new(request.key.clone(), request.range_end.clone());
         let path = rpc::DELETE_RANGE.path();
         let prefix = Namespace::prefix_delete_range;
         let strip = Namespace::strip_delete_range;
         let forward = self
             .kv
             .write(path, headers, request, message, prefix, strip);
-        self.write(forward, &[interval]).await
+        self.write(forward, &[range]).await
     }
 
     /// Handles `Txn`. Fails with the cluster's gRPC error, or `Unavailable` if no member is
@@ -179,7 +177,7 @@ impl KeyValueProxy {
     async fn write(
         &self,
         forward: impl Future<Output = Result<Bytes, Status>>,
-        changed: &[Interval],
+        changed: &[KeyRange],
     ) -> Result<Bytes, Status> {
         let write = PendingWrite {
             cache: &self.cache,
@@ -200,7 +198,7 @@ impl KeyValueProxy {
 /// invalidate the cache too, since the cluster may have executed them.
 struct PendingWrite<'a> {
     cache: &'a Cache,
-    changed: &'a [Interval],
+    changed: &'a [KeyRange],
 }
 
 impl Drop for PendingWrite<'_> {
@@ -223,10 +221,7 @@ fn cache_key(request: &RangeRequest) -> CacheKey {
     };
     CacheKey {
         encoded: encode(&normalized),
-        interval: Interval {
-            key: request.key.clone(),
-            range_end: request.range_end.clone(),
-        },
+        range: KeyRange::new(request.key.clone(), request.range_end.clone()),
         revision: request.revision,
     }
 }
@@ -234,18 +229,19 @@ fn cache_key(request: &RangeRequest) -> CacheKey {
 /// Collects the keys to invalidate in the cache: the keys that either branch of a transaction
 /// writes, and the compared keys, because the client may have seen a newer version of a compared
 /// key than the cache holds.
-fn collect_invalidations(request: &TxnRequest, changed: &mut Vec<Interval>) {
-    changed.extend(request.compare.iter().map(|compare| Interval {
-        key: compare.key.clone(),
-        range_end: compare.range_end.clone(),
-    }));
+fn collect_invalidations(request: &TxnRequest, changed: &mut Vec<KeyRange>) {
+    changed.extend(
+        request
+            .compare
+            .iter()
+            .map(|compare| KeyRange::new(compare.key.clone(), compare.range_end.clone())),
+    );
     for RequestOp { request } in request.success.iter().chain(&request.failure) {
         match request {
-            Some(Request::RequestPut(put)) => changed.push(Interval::of_key(&put.key)),
-            Some(Request::RequestDeleteRange(delete)) => changed.push(Interval {
-                key: delete.key.clone(),
-                range_end: delete.range_end.clone(),
-            }),
+            Some(Request::RequestPut(put)) => changed.push(KeyRange::single(put.key.clone())),
+            Some(Request::RequestDeleteRange(delete)) => {
+                changed.push(KeyRange::new(delete.key.clone(), delete.range_end.clone()))
+            }
             Some(Request::RequestTxn(txn)) => collect_invalidations(txn, changed),
             Some(Request::RequestRange(_)) | None => {}
         }
