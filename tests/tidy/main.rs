@@ -86,6 +86,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("proto-codegen", ""),
     ("certificates", ""),
     ("telemetry", "proto"),
+    ("cli", "proto"),
     // Pure logic: no clock, threads or sockets.
     ("revision-model", "proto"),
     ("store", "proto revision-model"),
@@ -98,7 +99,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("consensus", "proto raft-log"),
     // Infrastructure.
     ("network", "telemetry certificates"),
-    ("options", "proto telemetry network"),
+    ("options", "proto cli telemetry network"),
     ("tokens", "proto auth certificates"),
     (
         "data-directory",
@@ -123,7 +124,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // Serving requests.
     ("grpc", "proto telemetry network"),
     // The client library, and live migration.
-    ("client", "proto network grpc"),
+    ("client", "proto cli network grpc"),
     ("ui-proxy", "proto client"),
     (
         "mirror",
@@ -137,7 +138,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // Binaries.
     (
         "proxy",
-        "proto telemetry revision-model network grpc gateway client",
+        "proto cli telemetry revision-model network grpc gateway client",
     ),
     (
         "server",
@@ -146,12 +147,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "metastoreutl",
-        "proto revision-model store lease auth raft-log consensus options data-directory etcd-convert \
+        "proto cli revision-model store lease auth raft-log consensus options data-directory etcd-convert \
          watch tokens raft-client keyspace member",
     ),
     (
         "metastorectl",
-        "proto revision-model network client ui-proxy",
+        "proto cli certificates revision-model network client ui-proxy",
     ),
     (
         "history",

@@ -20,8 +20,10 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use metastore_cli::command_line::{self, IgnoredArguments, Subcommands};
 use metastore_data_directory::engines::EngineKind;
 use metastore_proto::version;
 
@@ -66,8 +68,6 @@ impl<E: std::error::Error> From<E> for Failure {
     name = "metastoreutl",
     about = "Inspects, verifies and restores snapshot files and the data directories of stopped members",
     version,
-    // As in etcdutl, the last occurrence of a repeated flag wins.
-    args_override_self = true,
     subcommand_required = true,
     arg_required_else_help = true
 )]
@@ -97,6 +97,8 @@ enum Command {
         /// Raft log (WAL) directory (default: in the data directory)
         #[arg(long)]
         wal_dir: Option<PathBuf>,
+        #[command(flatten)]
+        ignored: IgnoredArguments,
     },
     /// Prints the hash of the key history in a snapshot, an etcd database or a data directory
     Hashkv {
@@ -179,10 +181,10 @@ struct MemberArguments {
     #[arg(long, default_value_t = 0)]
     bump_revision: u64,
     /// Mark the bumped revision as compacted (required with --bump-revision)
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value_t = false, require_equals = true, action = clap::ArgAction::Set)]
+    #[arg(long)]
     mark_compacted: bool,
     /// Skip the checksum verification (required for a file that was copied from a data directory)
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value_t = false, require_equals = true, action = clap::ArgAction::Set)]
+    #[arg(long)]
     skip_hash_check: bool,
 }
 
@@ -194,10 +196,10 @@ struct RestoreArguments {
     member: MemberArguments,
     /// Data directory to create (default: <name>.metastore, or <name>.etcd if invoked as etcdutl)
     #[allow(rustdoc::invalid_html_tags, reason = "this is the help text")]
-    #[arg(long)]
+    #[arg(long, value_parser = path_or_empty())]
     data_dir: Option<PathBuf>,
     /// Raft log (WAL) directory (default: in the data directory)
-    #[arg(long)]
+    #[arg(long, value_parser = path_or_empty())]
     wal_dir: Option<PathBuf>,
     /// Engine that the member will be started with (rocksdb, memory)
     #[arg(long, default_value = "rocksdb", value_parser = parse_engine)]
@@ -242,6 +244,11 @@ struct MigrateArguments {
     engine: EngineKind,
 }
 
+/// clap's own parser rejects an empty path.
+fn path_or_empty() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().map(PathBuf::from)
+}
+
 fn parse_engine(text: &str) -> Result<EngineKind, String> {
     match text {
         "rocksdb" => Ok(EngineKind::RocksDb),
@@ -251,7 +258,8 @@ fn parse_engine(text: &str) -> Result<EngineKind, String> {
 }
 
 fn main() -> ExitCode {
-    let cli = match CommandLine::try_parse() {
+    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    let cli = match command_line::parse(&arguments, Subcommands::Abbreviated) {
         Ok(cli) => cli,
         Err(error) => {
             // If the output is closed, there is nowhere to report that.
@@ -288,9 +296,22 @@ fn execute(cli: CommandLine) -> Result<(), Failure> {
             command: SnapshotCommand::Status { filename },
         } => status::run(&filename, format()?),
         Command::Snapshot {
-            command: SnapshotCommand::Restore(arguments),
-        } => restore::run(&arguments),
-        Command::Defrag { data_dir, wal_dir } => defragment(&data_dir, wal_dir.as_deref()),
+            command: SnapshotCommand::Restore(mut arguments),
+        } => {
+            // As in etcdutl, an empty path selects the default.
+            for directory in [&mut arguments.data_dir, &mut arguments.wal_dir] {
+                directory.take_if(|path| path.as_os_str().is_empty());
+            }
+            restore::run(&arguments)
+        }
+        Command::Defrag {
+            data_dir,
+            wal_dir,
+            ignored,
+        } => {
+            ignored.warn();
+            defragment(&data_dir, wal_dir.as_deref())
+        }
         Command::Hashkv { path, rev, wal_dir } => {
             hash_kv::run(&path, wal_dir.as_deref(), rev, format()?)
         }

@@ -92,7 +92,11 @@ pub(super) fn print(format: Format, columns: &[Column]) {
                 .collect();
             print_line(format!("{{{}}}", fields.join(",")));
         }
-        Format::Table => print_table(columns),
+        Format::Table => {
+            let headings: Vec<_> = columns.iter().map(|column| column.heading).collect();
+            let row = columns.iter().map(|column| column.text.clone()).collect();
+            print_line(metastore_cli::table(&headings, [row].into_iter()));
+        }
         Format::Fields => {
             for column in columns {
                 match &column.value {
@@ -104,25 +108,4 @@ pub(super) fn print(format: Format, columns: &[Column]) {
             }
         }
     }
-}
-
-fn print_table(columns: &[Column]) {
-    let mut lines = Vec::new();
-    let mut headings = Vec::new();
-    let mut cells = Vec::new();
-    for Column { heading, text, .. } in columns {
-        let width = heading.chars().count().max(text.chars().count());
-        lines.push("─".repeat(width + 2));
-        headings.push(format!("{:^width$}", heading.to_uppercase()));
-        cells.push(format!("{text:>width$}"));
-    }
-    let border = |left: &str, middle: &str, right: &str| {
-        print_line(format!("{left}{}{right}", lines.join(middle)));
-    };
-    let row = |cells: Vec<String>| print_line(format!("│ {} │", cells.join(" │ ")));
-    border("┌", "┬", "┐");
-    row(headings);
-    border("├", "┼", "┤");
-    row(cells);
-    border("└", "┴", "┘");
 }

@@ -14,7 +14,7 @@ use metastore_etcd_convert::etcd_output::create_directory;
 use metastore_etcd_convert::format::digest::DigestCheck;
 use metastore_etcd_convert::format::{BoltFile, digest};
 use metastore_etcd_convert::import::{ImportTarget, NewMember, RestoredAuth, import};
-use metastore_options::{InitialCluster, default_data_dir};
+use metastore_options::{InitialCluster, check_same_addresses, default_data_dir};
 use metastore_proto::internal::MemberRecord;
 use metastore_proto::{LogIndex, MemberId, Term};
 
@@ -172,10 +172,11 @@ impl RestoredCluster {
         let urls = arguments.initial_advertise_peer_urls.split(',');
         let entries: Vec<_> = urls.map(|url| format!("{name}={url}")).collect();
         let advertised = InitialCluster::parse(&entries.join(",")).map_err(Failure::error)?;
-        if advertised.members.get(name) != Some(local_urls) {
+        let advertised = advertised.members.get(name).map_or(&[][..], Vec::as_slice);
+        if let Err(reason) = check_same_addresses(advertised, local_urls) {
             return Err(Failure::error(format!(
                 "--initial-cluster has different URLs for {name:?} than \
-                 --initial-advertise-peer-urls={}",
+                 --initial-advertise-peer-urls={} ({reason})",
                 arguments.initial_advertise_peer_urls
             )));
         }

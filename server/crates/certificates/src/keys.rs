@@ -2,30 +2,27 @@
 
 use std::sync::Arc;
 
-use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, alg_id};
 use rustls::sign::{CertifiedKey, SigningKey};
-use x509_parser::pem::parse_x509_pem;
 
 use crate::der::Reader;
 use crate::error::{ParseError, malformed};
-use crate::{Certificate, PublicKey, rustcrypto_fallback};
+use crate::{Certificate, PublicKey, pem, rustcrypto_fallback};
 
 impl PublicKey {
-    /// Parses the first block of a PEM file: a public key or a certificate.
+    /// Parses the first intact block of a PEM file: a public key or a certificate.
     ///
     /// # Errors
     /// [`ParseError::Malformed`] if the block is invalid or of another type.
     pub fn from_pem(file: &[u8]) -> Result<Self, ParseError> {
-        let (_, block) = parse_x509_pem(file).map_err(malformed)?;
+        let block = pem::intact_blocks(file).next();
+        let block = block.ok_or_else(|| malformed("the file contains no PEM block"))?;
         match block.label.as_str() {
-            "CERTIFICATE" => {
-                Certificate::from_der(&block.contents).map(|certificate| certificate.key)
-            }
-            "PUBLIC KEY" => Self::from_der(&block.contents),
+            "CERTIFICATE" => Certificate::from_der(&block.der).map(|certificate| certificate.key),
+            "PUBLIC KEY" => Self::from_der(&block.der),
             "RSA PUBLIC KEY" => Ok(Self {
                 algorithm: alg_id::RSA_ENCRYPTION.to_vec(),
-                bits: block.contents,
+                bits: block.der,
             }),
             label => Err(malformed(format!(
                 "PEM block {label:?} is not a public key"
@@ -46,11 +43,15 @@ impl PublicKey {
 ///
 /// # Errors
 /// [`ParseError::NoKey`], or [`ParseError::Key`] if the key is malformed or of an unsupported type.
-pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, ParseError> {
-    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|error| match error {
-        pem::Error::NoItemsFound => ParseError::NoKey,
-        other => ParseError::Key(other.to_string()),
-    })?;
+pub fn signing_key(file: &[u8]) -> Result<Arc<dyn SigningKey>, ParseError> {
+    let block = pem::intact_blocks(file)
+        .find(|block| block.label.ends_with("PRIVATE KEY"))
+        .ok_or(ParseError::NoKey)?;
+    if block.label.starts_with("ENCRYPTED") {
+        return Err(ParseError::Key("the key is encrypted".to_owned()));
+    }
+    // As in Go, the contents determine the format, whatever the label says.
+    let key = PrivateKeyDer::try_from(block.der).map_err(|error| ParseError::Key(error.into()))?;
     rustls::crypto::aws_lc_rs::sign::any_supported_type(&key)
         .ok()
         .filter(|key| key.choose_scheme(&crate::schemes()).is_some())
@@ -69,9 +70,9 @@ pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, ParseError> {
 /// [`ParseError::KeyMismatch`], or another [`ParseError`] if the chain or key is missing or
 /// malformed. Fix the files.
 pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, ParseError> {
-    let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(certificates)
-        .collect::<Result<_, _>>()
-        .map_err(|error| ParseError::Certificate(error.to_string()))?;
+    let chain: Vec<_> = pem::certificates(certificates)
+        .map(CertificateDer::from)
+        .collect();
     let Some(leaf) = chain.first() else {
         return Err(ParseError::NoCertificate);
     };

@@ -9,7 +9,7 @@
 //! AWS-LC, or by RustCrypto for the keys and digests that AWS-LC lacks.
 //!
 //! ```text
-//! parse, der    parsing                  verify   builds a chain to a trusted CA
+//! pem, parse    parsing                  verify   builds a chain to a trusted CA
 //! names, hosts  SANs, name constraints   keys     our own certificate and key
 //! signatures    signature verification   client   client TLS configuration
 //! ```
@@ -23,6 +23,7 @@ mod hosts;
 mod keys;
 mod names;
 mod parse;
+pub mod pem;
 mod rustcrypto_fallback;
 mod signatures;
 mod verify;

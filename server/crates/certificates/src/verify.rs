@@ -1,12 +1,10 @@
 //! Builds a chain from a certificate to a trusted CA.
 
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::unix_seconds;
-use crate::error::malformed;
 use crate::signatures::SignatureError;
-use crate::{Certificate, ParseError, Usage, VerifyError};
+use crate::{Certificate, ParseError, Usage, VerifyError, pem};
 
 /// Maximum candidate issuers per verification. Bounds how long a peer can block this thread. Go
 /// allows 100.
@@ -24,16 +22,19 @@ pub struct TrustStore {
 }
 
 impl TrustStore {
-    /// Parses a PEM bundle.
+    /// Parses a PEM bundle. Damaged blocks are skipped, as in Go.
     ///
     /// # Errors
     /// [`ParseError::EmptyBundle`] or [`ParseError::Malformed`]. Fix the bundle.
-    pub fn from_pem(pem: &[u8]) -> Result<Self, ParseError> {
+    pub fn from_pem(file: &[u8]) -> Result<Self, ParseError> {
         let mut certificates = Vec::new();
-        for certificate in CertificateDer::pem_slice_iter(pem) {
-            let certificate = certificate
-                .map_err(|error| malformed(format!("malformed certificate: {error}")))?;
-            certificates.push(Certificate::from_der(&certificate)?);
+        for block in pem::intact_blocks(file) {
+            // etcd ignores the label, so it also trusts an `X509 CERTIFICATE`.
+            match Certificate::from_der(&block.der) {
+                Ok(certificate) => certificates.push(certificate),
+                Err(error) if block.label == "CERTIFICATE" => return Err(error),
+                Err(_) => {}
+            }
         }
         if certificates.is_empty() {
             return Err(ParseError::EmptyBundle);

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use metastore_cli::text_file;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::AuthenticateRequest;
 use tonic::Status;
@@ -37,11 +38,13 @@ impl Credentials {
             Self::Token(_) => return Ok(None),
             Self::Password { user, password } => (user, password.clone()),
             Self::PasswordFile { user, file } => {
-                let password = tokio::fs::read_to_string(file).await.map_err(|error| {
+                let contents = tokio::fs::read(file).await;
+                let password = contents.and_then(|contents| text_file::password(&contents));
+                let password = password.map_err(|error| {
                     let file = file.display();
                     Status::unknown(format!("user {user} cannot log in: {file}: {error}"))
                 })?;
-                (user, password.trim_end_matches(['\r', '\n']).to_owned())
+                (user, password)
             }
         };
         Ok(Some(AuthenticateRequest {

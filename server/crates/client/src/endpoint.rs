@@ -13,6 +13,7 @@ use http_body_util::{BodyExt, Full};
 use metastore_grpc::{frame, rpc};
 use metastore_network::channel::{Connection, OpenChannel};
 use metastore_network::dial;
+use metastore_network::endpoint::{Encryption, EndpointAddress, EndpointError};
 use metastore_network::stream::BoxedStream;
 use metastore_network::tls::ClientTls;
 use metastore_proto::etcdserverpb::AuthEnableResponse;
@@ -36,10 +37,8 @@ use crate::verifier::{
 pub enum DialError {
     #[error("endpoint {0}: {1}")]
     Uri(String, http::Error),
-    #[error("endpoint {0}: unsupported scheme {1:?}")]
-    Scheme(String, String),
-    #[error("endpoint {0}: missing port in address")]
-    NoPort(String),
+    #[error(transparent)]
+    Address(#[from] EndpointError),
     #[error("no endpoints specified")]
     NoEndpoint,
     #[error("the token contains characters that are not allowed in a header")]
@@ -443,23 +442,16 @@ pub struct Target {
 
 impl Target {
     fn parse(name: &str, options: &DialOptions) -> Result<Self, DialError> {
-        let (scheme, rest) = name.split_once("://").unwrap_or(("", name));
-        let scheme = scheme.to_ascii_lowercase();
-        let tls = match (scheme.as_str(), &options.tls) {
-            ("http" | "unix", _) => None,
-            ("https" | "unixs", None) => Some(ClientTls::open(&Default::default())?),
-            ("https" | "unixs" | "", tls) => tls.clone(),
-            (other, _) => return Err(DialError::Scheme(name.to_owned(), other.to_owned())),
+        let EndpointAddress {
+            address,
+            is_unix,
+            encryption,
+        } = EndpointAddress::parse(name)?;
+        let tls = match (encryption, &options.tls) {
+            (Encryption::Never, _) => None,
+            (Encryption::Always, None) => Some(ClientTls::open(&Default::default())?),
+            (Encryption::Always | Encryption::IfConfigured, tls) => tls.clone(),
         };
-        let is_unix = scheme.starts_with("unix");
-        let address = if is_unix {
-            rest.to_owned()
-        } else {
-            rest.split('/').next().unwrap_or_default().to_owned()
-        };
-        if !is_unix && address.rsplit_once(':').is_none() {
-            return Err(DialError::NoPort(name.to_owned()));
-        }
         Ok(Self {
             authority: if is_unix {
                 "localhost".to_owned()

@@ -7,6 +7,7 @@ mod admission;
 pub mod channel;
 pub mod dial;
 pub mod dns;
+pub mod endpoint;
 pub mod sockets;
 pub mod stream;
 pub mod tls;

@@ -3,6 +3,13 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+
+// What Go's `url.URL.String` escapes in each part of a URL.
+const USER_ESCAPES: &AsciiSet = &except(NON_ALPHANUMERIC, b"-_.~$&+,;=");
+const PATH_ESCAPES: &AsciiSet = &except(NON_ALPHANUMERIC, b"-_.~$&+,;=/:@");
+const FRAGMENT_ESCAPES: &AsciiSet = &except(NON_ALPHANUMERIC, b"-_.~$&+,;=/:@?!()*");
+
 /// An invalid URL, with the same messages as etcd. Report it as a usage error.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
@@ -19,6 +26,8 @@ pub enum UrlError {
     ColonInPath(String),
     #[error("parse {url:?}: invalid port {port:?} after host")]
     Port { url: String, port: String },
+    #[error("parse {url:?}: invalid URL escape {escape:?}")]
+    Escape { url: String, escape: String },
 }
 
 /// A URL scheme.
@@ -55,7 +64,8 @@ impl Scheme {
 
 /// A URL from a flag such as `--listen-client-urls`.
 ///
-/// Like etcd's `types.NewURLs`, it accepts only a scheme with `host:port` or a socket path.
+/// Like etcd's `types.NewURLs`, it accepts only a scheme with `host:port` or a socket path. User
+/// information, a query and a fragment have no effect, but remain part of the URL's text.
 ///
 /// # Examples
 /// ```
@@ -72,9 +82,11 @@ pub struct ListenUrl {
     pub host: String,
     /// The port; 0 lets the system choose. Always 0 for Unix sockets.
     pub port: u16,
-    /// `host:port` or the socket path, exactly as written. It must not be normalized, because the
-    /// member ID is a hash of it.
+    /// `host:port` as written, or the socket path.
     authority: String,
+    /// The URL as Go spells it. It must not be normalized further, because the member ID is a hash
+    /// of it.
+    text: String,
 }
 
 impl ListenUrl {
@@ -97,42 +109,44 @@ impl ListenUrl {
             }
         };
 
-        let authority = rest.strip_prefix("//").unwrap_or(rest);
-        match scheme {
-            Scheme::Unix | Scheme::Unixs => Ok(Self {
-                scheme,
-                host: authority.split('/').next().unwrap_or_default().to_owned(),
-                port: 0,
-                authority: authority.to_owned(),
-            }),
-            Scheme::Http | Scheme::Https => {
-                let end = authority.find(['/', '?', '#']).unwrap_or(authority.len());
-                let (address, path) = authority.split_at(end);
-                let Some((host, port)) = split_host_port(address) else {
-                    return Err(UrlError::Address(text.to_owned()));
-                };
-                let Ok(port) = (if port.is_empty() {
-                    Ok(0)
-                } else {
-                    port.parse::<u16>()
-                }) else {
-                    return Err(UrlError::Port {
-                        url: text.to_owned(),
-                        port: format!(":{port}"),
-                    });
-                };
-                if !path.is_empty() {
-                    return Err(UrlError::Path(text.to_owned()));
-                }
-
-                Ok(Self {
-                    scheme,
-                    host: decode_zone(host),
-                    port,
-                    authority: address.to_owned(),
-                })
-            }
+        let (slashes, rest) = rest.split_at(if rest.starts_with("//") { 2 } else { 0 });
+        let parts = UrlParts::split(rest);
+        if let Some(escape) = parts.invalid_escape() {
+            let url = text.to_owned();
+            return Err(UrlError::Escape { url, escape });
         }
+
+        if matches!(scheme, Scheme::Unix | Scheme::Unixs) {
+            let path = percent_decode_str(parts.path).decode_utf8_lossy();
+            return Ok(Self {
+                scheme,
+                host: parts.address.to_owned(),
+                port: 0,
+                authority: format!("{}{path}", parts.address),
+                text: format!("{}:{slashes}{parts}", scheme.as_str()),
+            });
+        }
+
+        let Some((host, port)) = split_host_port(parts.address) else {
+            return Err(UrlError::Address(text.to_owned()));
+        };
+        let port = match port {
+            "" => 0,
+            digits => digits.parse().map_err(|_| UrlError::Port {
+                url: text.to_owned(),
+                port: format!(":{port}"),
+            })?,
+        };
+        if !parts.path.is_empty() {
+            return Err(UrlError::Path(text.to_owned()));
+        }
+        Ok(Self {
+            scheme,
+            host: decode_zone(host),
+            port,
+            authority: parts.address.to_owned(),
+            text: format!("{}://{parts}", scheme.as_str()),
+        })
     }
 
     /// Parses a comma-separated list and sorts it lexicographically, as etcd does.
@@ -160,8 +174,21 @@ impl ListenUrl {
             scheme,
             host: host.to_owned(),
             port,
+            text: format!("{}://{authority}", scheme.as_str()),
             authority,
         }
+    }
+
+    /// The URL without the parts that have no effect.
+    #[must_use]
+    pub fn location(&self) -> String {
+        format!("{}://{}", self.scheme.as_str(), self.authority)
+    }
+
+    /// Whether the URL has a fragment. That is usually a comment that systemd has kept.
+    #[must_use]
+    pub fn has_fragment(&self) -> bool {
+        self.text.contains('#')
     }
 
     /// `host:port` as written (an IPv6 address keeps its brackets); the path for Unix sockets.
@@ -201,7 +228,7 @@ impl ListenUrl {
 
 impl fmt::Display for ListenUrl {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}://{}", self.scheme.as_str(), self.authority)
+        formatter.write_str(&self.text)
     }
 }
 
@@ -212,6 +239,88 @@ pub fn join(urls: &[ListenUrl]) -> String {
         .map(ToString::to_string)
         .collect::<Vec<_>>()
         .join(",")
+}
+
+/// The parts of a URL after `scheme://`, as Go's `url.Parse` divides them.
+pub(crate) struct UrlParts<'a> {
+    user: Option<&'a str>,
+    /// `host:port`.
+    pub address: &'a str,
+    path: &'a str,
+    /// Includes the `?`.
+    query: &'a str,
+    fragment: &'a str,
+}
+
+impl<'a> UrlParts<'a> {
+    pub fn split(text: &'a str) -> Self {
+        let before = |text: &'a str, mark| text.split_at(text.find(mark).unwrap_or(text.len()));
+        let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
+        let (text, query) = before(text, '?');
+        let (authority, path) = before(text, '/');
+        let (user, address) = match authority.rsplit_once('@') {
+            Some((user, address)) => (Some(user), address),
+            None => (None, authority),
+        };
+        Self {
+            user,
+            address,
+            path,
+            query,
+            fragment,
+        }
+    }
+
+    /// The first `%` that two hexadecimal digits do not follow, with what follows it.
+    fn invalid_escape(&self) -> Option<String> {
+        [self.user.unwrap_or_default(), self.path, self.fragment]
+            .into_iter()
+            .flat_map(|part| {
+                part.match_indices('%')
+                    .map(move |(start, _)| &part[start..])
+            })
+            .map(|escape| escape.chars().take(3).collect::<String>())
+            .find(|escape| escape.chars().filter(char::is_ascii_hexdigit).count() < 2)
+    }
+}
+
+/// Joins the parts as Go's `url.URL.String` does.
+impl fmt::Display for UrlParts<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(user) = self.user {
+            let parts = user.splitn(2, ':').map(|part| escape(part, USER_ESCAPES));
+            write!(formatter, "{}@", parts.collect::<Vec<_>>().join(":"))?;
+        }
+        let path = escape_if_needed(self.path, PATH_ESCAPES);
+        write!(formatter, "{}{path}{}", self.address, self.query)?;
+        match escape_if_needed(self.fragment, FRAGMENT_ESCAPES).as_str() {
+            "" => Ok(()),
+            fragment => write!(formatter, "#{fragment}"),
+        }
+    }
+}
+
+const fn except(set: &AsciiSet, bytes: &[u8]) -> AsciiSet {
+    match bytes {
+        [] => set.union(AsciiSet::EMPTY),
+        [first, rest @ ..] => except(&set.remove(*first), rest),
+    }
+}
+
+/// Decodes the escapes in `text`, and escapes the result.
+fn escape(text: &str, escapes: &'static AsciiSet) -> String {
+    let bytes: Vec<u8> = percent_decode_str(text).collect();
+    percent_encode(&bytes, escapes).to_string()
+}
+
+/// Go keeps a path or fragment as written, unless it has a character that no URL may contain.
+fn escape_if_needed(text: &str, escapes: &'static AsciiSet) -> String {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !br##""#<>\^`{|}"##.contains(&byte);
+    if text.bytes().all(is_allowed) {
+        text.to_owned()
+    } else {
+        escape(text, escapes)
+    }
 }
 
 /// Splits off the scheme as Go's `url.Parse` does; `None` when there is none.
@@ -275,6 +384,42 @@ mod tests {
         assert_eq!(socket.socket_path(), Some("/run/metastore.sock"));
     }
 
+    /// The expected texts are those of Go's `url.URL.String`.
+    #[test]
+    fn parts_without_effect_keep_the_spelling_of_go() {
+        for (text, spelling, location) in [
+            (
+                "http://a:1# all hosts",
+                "http://a:1#%20all%20hosts",
+                "http://a:1",
+            ),
+            ("http://a:1#it's%41[]", "http://a:1#it's%41[]", "http://a:1"),
+            (
+                "http://a:1# it's %41 (é) #2 a/b?",
+                "http://a:1#%20it%27s%20A%20(%C3%A9)%20%232%20a/b?",
+                "http://a:1",
+            ),
+            ("HTTP://a:1#", "http://a:1", "http://a:1"),
+            ("http://a:1?b c/d", "http://a:1?b c/d", "http://a:1"),
+            (
+                "https://u:p:%41!@a:1?",
+                "https://u:p%3AA%21@a:1?",
+                "https://a:1",
+            ),
+            ("unix:/run/a", "unix:/run/a", "unix:///run/a"),
+            ("unix:///a b# c", "unix:///a%20b#%20c", "unix:///a b"),
+        ] {
+            let url = ListenUrl::parse(text).expect(text);
+            assert_eq!(url.to_string(), spelling);
+            assert_eq!(url.location(), location);
+            assert_eq!(
+                ListenUrl::parse(spelling),
+                Ok(url),
+                "as read from a member list"
+            );
+        }
+    }
+
     #[test]
     fn invalid_urls_fail_with_the_etcd_message() {
         for (text, message) in [
@@ -306,6 +451,10 @@ mod tests {
             (
                 "127.0.0.1:1234",
                 "parse \"127.0.0.1:1234\": first path segment in URL cannot contain colon",
+            ),
+            (
+                "http://a:1# 5% of it",
+                "parse \"http://a:1# 5% of it\": invalid URL escape \"% o\"",
             ),
             (
                 "http://a:x",

@@ -184,7 +184,7 @@ impl Config {
     }
 }
 
-/// Compares two sorted URL lists textually, then by resolved address.
+/// Compares two sorted URL lists by their locations, then by resolved address.
 ///
 /// # Errors
 /// An [`AddressMismatch`] for the first difference. [`AddressMismatch::Unresolved`] may be
@@ -205,7 +205,8 @@ pub fn check_same_addresses(
     if left.len() != right.len() {
         return Err(AddressMismatch::Count(quote_list(left), quote_list(right)));
     }
-    if left == right {
+    let locations = |urls: &[ListenUrl]| urls.iter().map(ListenUrl::location).collect::<Vec<_>>();
+    if locations(left) == locations(right) {
         return Ok(());
     }
     let mut left: Vec<_> = left.iter().map(resolve).collect::<Result<_, _>>()?;
@@ -221,7 +222,7 @@ pub fn check_same_addresses(
 fn resolve(url: &ListenUrl) -> Result<String, AddressMismatch> {
     // etcd does not resolve `localhost` either.
     if url.is_unix() || url.host == "localhost" {
-        return Ok(url.to_string());
+        return Ok(url.location());
     }
     // Normalize IP addresses, because an IPv6 address can be written in several ways.
     if let Some(address) = url.bind_address() {

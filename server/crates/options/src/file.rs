@@ -254,8 +254,11 @@ fn as_string(json: &Json) -> Option<String> {
     json.as_str().map(str::to_owned)
 }
 
+/// An item without a value is an empty string, as in Go's JSON decoder. Dropping it instead could
+/// empty an allow list, which would then admit every name.
 fn list(json: &Json) -> Option<Vec<String>> {
-    json.as_array()?.iter().map(as_string).collect()
+    let item = |item: &Json| as_string(item).or_else(|| item.is_null().then(String::new));
+    json.as_array()?.iter().map(item).collect()
 }
 
 /// Keys that etcd reads into a separate struct, whose name appears in its errors.
@@ -355,6 +358,13 @@ mod tests {
         assert!(settings.explicitly_set().next().is_none());
         assert!(parse_with_notices("").is_ok());
         assert!(parse_with_notices("# nothing\n").is_ok());
+    }
+
+    #[test]
+    fn an_empty_item_keeps_an_allow_list_closed() {
+        let text = "peer-transport-security:\n  allowed-cn:\n  -\n";
+        let (settings, _) = parse_with_notices(text).expect("valid");
+        assert_eq!(settings.options().peer_cert_allowed_cn, [""]);
     }
 
     #[test]

@@ -1,20 +1,10 @@
 //! Hints that follow the terse errors of Go's flag package. Each is on a line of its own, so etcd's
 //! text stays intact.
 
+use metastore_cli::most_similar;
+
 use super::options::OPTIONS;
 use super::value::Kind;
-
-/// The Jaro similarity above which a name is suggested. clap uses the same threshold.
-const SIMILARITY_MIN: f64 = 0.7;
-
-fn most_similar<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    candidates
-        .into_iter()
-        .map(|candidate| (strsim::jaro(name, candidate), candidate))
-        .filter(|(similarity, _)| *similarity > SIMILARITY_MIN)
-        .max_by(|a, b| a.0.total_cmp(&b.0))
-        .map(|(_, candidate)| candidate)
-}
 
 /// Suggests the most similar flag, if there is one.
 pub fn for_unknown_flag(name: &str) -> String {

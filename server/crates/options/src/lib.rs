@@ -31,6 +31,7 @@ mod yaml;
 use std::ffi::OsString;
 use std::path::Path;
 
+use metastore_cli::text_file;
 use metastore_telemetry::log;
 
 pub use bootstrap::{AddressMismatch, InitialCluster, check_same_addresses};
@@ -169,16 +170,16 @@ impl ConfigError {
     }
 }
 
-/// Reads a password from a file, stripping the trailing newline.
+/// Reads a password from a file, without a byte order mark and final line breaks.
 ///
 /// # Errors
 /// [`ConfigError::Invalid`] if the file is unreadable or empty. Fix the file.
 pub fn read_password(path: &Path) -> Result<String, ConfigError> {
     let invalid = |reason: &str| ConfigError::invalid(format!("{}: {reason}", path.display()));
-    let text = std::fs::read_to_string(path).map_err(|error| invalid(&error.to_string()))?;
-    match text.trim_end_matches(['\r', '\n']) {
-        "" => Err(invalid("the file is empty")),
-        password => Ok(password.to_owned()),
+    match std::fs::read(path).and_then(|contents| text_file::password(&contents)) {
+        Err(error) => Err(invalid(&error.to_string())),
+        Ok(password) if password.is_empty() => Err(invalid("the file is empty")),
+        Ok(password) => Ok(password),
     }
 }
 
@@ -277,7 +278,7 @@ fn parse_config(
 }
 
 fn read_file(path: &Path, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError> {
-    let text = std::fs::read_to_string(path)
+    let text = text_file::read(path)
         .map_err(|error| ConfigError::invalid(metastore_network::tls::open_error(path, &error)))?;
     file::parse(&text, notices)
 }

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 
+use metastore_network::endpoint::EndpointAddress;
 use metastore_network::tls::{SKIPPED_CIPHER_SUITES_WARNING, TlsVersion, check_cipher_suite_names};
 use metastore_network::{ListenUrl, Scheme};
 use metastore_proto::{COMMAND_BYTES_MAX, parse_duration};
@@ -12,6 +13,7 @@ use metastore_telemetry::log_rotation::RotationOptions;
 use super::options::{Options, option_default};
 use super::settings::{ALLOW_LISTS, Settings};
 use super::typed::{AutoCompaction, Config};
+use super::value::Value;
 use super::{ConfigError, Notice, mirror};
 
 /// etcd's error message for `--listen-metrics-urls` with `https` and no certificate.
@@ -78,6 +80,7 @@ pub(super) fn check(
 
     let default_host = resolve_advertised_urls(&mut options, &settings, has_config_file);
     check_urls(&options)?;
+    warn_about_comments_in_urls(&settings, notices);
     check_bootstrap_options(&options, &settings)?;
     check_timeouts(&options)?;
     limit_request_size(&mut options, notices);
@@ -280,6 +283,24 @@ fn check_urls(options: &Options) -> Result<(), ConfigError> {
         }
     }
     Ok(())
+}
+
+/// systemd keeps a comment that follows a value in an environment file.
+fn warn_about_comments_in_urls(settings: &Settings, notices: &mut Vec<Notice>) {
+    for (option, value) in settings.explicitly_set() {
+        let has_comment = match value {
+            Value::Urls(urls) => urls.iter().any(ListenUrl::has_fragment),
+            Value::Text(text) => option.name == "initial-cluster" && text.contains('#'),
+            _ => false,
+        };
+        if has_comment {
+            notices.push(Notice::warn(format!(
+                "the text after # in --{} is part of a URL; in an environment file, put a comment \
+                 on a line of its own",
+                option.name
+            )));
+        }
+    }
 }
 
 fn check_bootstrap_options(options: &Options, settings: &Settings) -> Result<(), ConfigError> {
@@ -503,20 +524,12 @@ fn check_mirror(options: &Options) -> Result<(), ConfigError> {
             "--mirror-user and --mirror-password-file must be set together",
         ));
     }
-    let address = |url: &str| {
-        url.split_once("://")
-            .map_or(url, |(_, rest)| rest)
-            .to_owned()
+    let is_own = |endpoint: EndpointAddress| {
+        let mut listen_urls = options.listen_client_urls.iter();
+        listen_urls.any(|url| url.authority() == endpoint.address)
     };
-    let listen_addresses = options.listen_client_urls.iter();
-    let listen_addresses: Vec<String> = listen_addresses
-        .map(|url| address(&url.to_string()))
-        .collect();
-    let endpoints = &options.mirror_endpoints;
-    match endpoints
-        .iter()
-        .find(|url| listen_addresses.contains(&address(url)))
-    {
+    let mut endpoints = options.mirror_endpoints.iter();
+    match endpoints.find(|url| EndpointAddress::parse(url).is_ok_and(is_own)) {
         Some(url) => Err(ConfigError::invalid(format!(
             "--mirror-endpoints and --listen-client-urls both contain {url}: this member would end up mirroring itself; use \
              another URL of the source cluster"

@@ -126,7 +126,11 @@ impl Kind {
             },
             Self::Signed => Value::Signed(parse_signed(text)?),
             Self::Duration => Value::Duration(parse_duration(text)?),
-            Self::Urls => Value::Urls(ListenUrl::parse_list(text)?),
+            Self::Urls => {
+                let mut urls = ListenUrl::parse_list(text)?;
+                urls.dedup();
+                Value::Urls(urls)
+            }
             Self::UrlsOrWildcard if text.is_empty() => Value::List(Vec::new()),
             Self::UrlsOrWildcard if text == "*" => Value::List(vec![text.to_owned()]),
             Self::UrlsOrWildcard => Value::List(

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use clap::Parser;
+use metastore_cli::command_line::{Subcommands, parse};
 
 /// Parses the arguments, which begin with `gateway` or `grpc-proxy`, and calls `start`. Prints the
 /// help instead if `extract_options` returns `None`, which means that the `start` subcommand is
@@ -15,17 +16,8 @@ pub fn run<C: Parser, O, E: Display>(
     extract_options: impl FnOnce(C) -> Option<O>,
     start: impl FnOnce(O) -> Result<(), E>,
 ) -> ExitCode {
-    let mut arguments: Vec<_> = arguments.into_iter().collect();
-    // etcd also accepts flags before `start`.
-    if arguments
-        .get(1)
-        .is_some_and(|first| first.as_encoded_bytes().starts_with(b"-"))
-        && let Some(position) = arguments.iter().position(|argument| argument == "start")
-    {
-        arguments[1..=position].rotate_right(1);
-    }
-
-    let command_line = match C::try_parse_from(arguments) {
+    let arguments: Vec<_> = arguments.into_iter().skip(1).collect();
+    let command_line = match parse::<C>(&arguments, Subcommands::Exact) {
         Ok(command_line) => command_line,
         Err(error) => {
             // Nothing can be reported if the output is closed.

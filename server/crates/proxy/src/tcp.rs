@@ -11,8 +11,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use metastore_cli::command_line::IgnoredArguments;
 use metastore_network::ListenerKind;
 use metastore_network::dial;
+use metastore_network::endpoint::EndpointAddress;
 use metastore_network::sockets::ACCEPT_RETRY_INTERVAL;
 use metastore_proto::{format_duration, parse_duration};
 use metastore_telemetry::log::LogOptions;
@@ -24,6 +26,12 @@ use crate::srv_discovery::SrvDiscovery;
 
 /// The name of the subcommand.
 pub const COMMAND: &str = "gateway";
+
+/// What `--retry-delay=0` means, as in etcd.
+const ZERO_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
+/// The buffer for each direction of a connection, as in Go's `io.Copy`. With tokio's 8 KiB, large
+/// responses need four times as many system calls.
+const BUFFER_BYTES: usize = 32 * 1024;
 
 /// Forward TCP connections to the members of a cluster
 #[derive(Parser)]
@@ -40,7 +48,6 @@ enum GatewayCommand {
 }
 
 #[derive(clap::Args)]
-#[command(args_override_self = true)]
 struct Options {
     /// `host:port` to listen on for clients
     #[arg(long, default_value = "127.0.0.1:23790")]
@@ -53,7 +60,7 @@ struct Options {
     #[arg(long, default_value = "")]
     discovery_srv_name: String,
     /// Trust SRV records without verifying that the endpoints have certificates for the domain
-    #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
+    #[arg(long)]
     insecure_discovery: bool,
     /// CA bundle for verifying discovered endpoints. Empty: the system trust store
     #[arg(long, default_value = "")]
@@ -61,15 +68,18 @@ struct Options {
     /// Comma-separated cluster endpoints, used round robin
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
-    /// How long to skip an unreachable endpoint
+    /// How long to skip an unreachable endpoint. 0: five minutes
     #[arg(long, default_value = "1m0s", value_parser = parse_delay)]
     retry_delay: Duration,
+    #[command(flatten)]
+    ignored: IgnoredArguments,
 }
 
 fn parse_delay(text: &str) -> anyhow::Result<Duration> {
     let nanoseconds = u64::try_from(parse_duration(text)?);
     match nanoseconds.map(Duration::from_nanos) {
-        Ok(Duration::ZERO) | Err(_) => anyhow::bail!("the delay must be positive"),
+        Err(_) => anyhow::bail!("the delay must not be negative"),
+        Ok(Duration::ZERO) => Ok(ZERO_RETRY_DELAY),
         Ok(delay) => Ok(delay),
     }
 }
@@ -85,6 +95,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn start(options: Options) -> io::Result<()> {
+    options.ignored.warn();
     log::init(&LogOptions::default())?;
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -108,10 +119,12 @@ async fn serve(options: Options) -> io::Result<()> {
     } else {
         &discovered
     };
-    let endpoints: Vec<_> = endpoints
+    // Unlike the gRPC proxy, etcd's gateway does not start with an invalid endpoint.
+    let endpoints = endpoints
         .iter()
-        .map(|endpoint| without_scheme(endpoint).to_owned())
-        .collect();
+        .map(|endpoint| EndpointAddress::parse(endpoint).map(|parsed| parsed.address))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(io::Error::other)?;
 
     let listen_addresses = resolve(&options.listen_addr, "listen address").await?;
     for endpoint in &endpoints {
@@ -147,14 +160,6 @@ async fn serve(options: Options) -> io::Result<()> {
             Err(_) => tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await,
         }
     }
-}
-
-/// `host:port` of an endpoint that may be a URL.
-fn without_scheme(endpoint: &str) -> &str {
-    let rest = endpoint
-        .split_once("://")
-        .map_or(endpoint, |(_, rest)| rest);
-    rest.split_once('/').map_or(rest, |(host, _)| host)
 }
 
 async fn resolve(host_and_port: &str, what: &str) -> io::Result<Vec<std::net::SocketAddr>> {
@@ -232,7 +237,13 @@ impl Gateway {
         let _ = client.set_nodelay(true);
         let _ = server.set_nodelay(true);
         // Errors are not logged: both sides notice the closed connection.
-        let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+        let _ = tokio::io::copy_bidirectional_with_sizes(
+            &mut client,
+            &mut server,
+            BUFFER_BYTES,
+            BUFFER_BYTES,
+        )
+        .await;
     }
 
     /// Periodically retries the inactive endpoints.
@@ -265,17 +276,6 @@ impl Gateway {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn endpoints_may_be_urls() {
-        for (endpoint, expected) in [
-            ("127.0.0.1:2379", "127.0.0.1:2379"),
-            ("http://127.0.0.1:2379", "127.0.0.1:2379"),
-            ("https://[::1]:2379/", "[::1]:2379"),
-        ] {
-            assert_eq!(without_scheme(endpoint), expected);
-        }
-    }
 
     #[test]
     fn round_robin_skips_inactive_endpoints() {

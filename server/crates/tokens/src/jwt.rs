@@ -51,6 +51,7 @@ fn read_key(
         return Ok(None);
     };
     std::fs::read(path)
+        .inspect(|contents| metastore_certificates::pem::warn_about_damage(path.as_ref(), contents))
         .map(Some)
         .map_err(|error| TokenOptionsError::invalid(format!("{name} {path}: {error}")))
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metastore_client::{Cluster, Credentials, DialOptions};
 use metastore_grpc::{Rpc, rpc};
+use metastore_network::endpoint::usable_endpoints;
 use metastore_network::tls::ClientTls;
 use metastore_options::{DiscoverySettings, InitialCluster};
 use metastore_proto::MemberId;
@@ -90,7 +91,7 @@ impl<'a> Registry<'a> {
             failover_timeout: Some(settings.request_timeout),
             ..DialOptions::default()
         };
-        let etcd = Cluster::new(&settings.endpoints, options);
+        let etcd = Cluster::new(&usable_endpoints(&settings.endpoints), options);
         let etcd = etcd.map_err(|error| DiscoveryError::Join(format!("discovery: {error}")))?;
         Ok(Self {
             settings,

@@ -3,6 +3,7 @@
 pub mod service;
 pub mod transport;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use metastore_network::ListenUrl;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::{MemberId, RequestError};
 use metastore_raft_client::{LeaderCallError, PeerCall, PeerResponse};
+use parking_lot::Mutex;
 use prost::Message;
 
 use self::transport::peer_address;
@@ -23,12 +25,34 @@ use crate::cluster::SharedMemberList;
 pub struct Peers {
     member_list: Arc<SharedMemberList>,
     seeds: Vec<SeedMember>,
+    /// The invalid URLs that have been logged. Addresses are resolved at every connection attempt.
+    invalid_urls: Mutex<BTreeSet<String>>,
 }
 
 impl Peers {
     /// `seeds` are the members that were known at first startup.
     pub const fn new(member_list: Arc<SharedMemberList>, seeds: Vec<SeedMember>) -> Self {
-        Self { member_list, seeds }
+        Self {
+            member_list,
+            seeds,
+            invalid_urls: Mutex::new(BTreeSet::new()),
+        }
+    }
+
+    /// etcd stores some URLs that cannot be dialled, such as one with a port above 65535.
+    fn parse(&self, member: MemberId, url: &str) -> Option<ListenUrl> {
+        let parsed = ListenUrl::parse(url);
+        if let Err(error) = &parsed
+            && self.invalid_urls.lock().insert(url.to_owned())
+        {
+            tracing::warn!(
+                "member-id" = format!("{member:x}"),
+                url,
+                %error,
+                "ignoring an invalid peer URL; replace it with `metastorectl member update`"
+            );
+        }
+        parsed.ok()
     }
 }
 
@@ -43,7 +67,7 @@ impl PeerResolver for Peers {
             },
         };
         urls.iter()
-            .filter_map(|url| ListenUrl::parse(url).ok())
+            .filter_map(|url| self.parse(member, url))
             .map(|url| peer_address(&url))
             .collect()
     }

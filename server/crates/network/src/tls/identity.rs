@@ -21,7 +21,10 @@ impl Identity {
     /// Fails if a file is unreadable or the key does not match the certificate.
     pub(super) fn open(cert_file: &Path, key_file: &Path) -> Result<Self, TlsError> {
         let paths = vec![cert_file.to_owned(), key_file.to_owned()];
-        let files = WatchedFiles::open(paths, |contents| {
+        let files = WatchedFiles::open(paths.clone(), move |contents| {
+            for (path, contents) in paths.iter().zip(contents) {
+                metastore_certificates::pem::warn_about_damage(path, contents);
+            }
             Ok(certified_key(&contents[0], &contents[1])?)
         })?;
         Ok(Self(IDENTITIES.register(files)))

@@ -23,9 +23,7 @@ mod verifier;
 
 use std::path::Path;
 
-use metastore_certificates::ParseError;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use metastore_certificates::{ParseError, pem};
 
 pub use cipher_suites::check_names as check_cipher_suite_names;
 pub use client::ClientTls;
@@ -76,7 +74,7 @@ pub const HANDSHAKE_RECORD_TYPE: u8 = 0x16;
 pub fn common_name(cert_file: &Path) -> Result<String, TlsError> {
     let contents = std::fs::read(cert_file)
         .map_err(|error| TlsError::Unreadable(open_error(cert_file, &error)))?;
-    let certificate = CertificateDer::from_pem_slice(&contents)
-        .map_err(|error| ParseError::Certificate(error.to_string()))?;
+    let certificate = pem::certificates(&contents).next();
+    let certificate = certificate.ok_or(ParseError::NoCertificate)?;
     Ok(metastore_certificates::Certificate::from_der(&certificate)?.common_name)
 }

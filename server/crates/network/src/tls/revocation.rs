@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use metastore_certificates::{Certificate, strip_leading_zeros};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use metastore_certificates::{Certificate, pem, strip_leading_zeros};
+use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::TlsError;
@@ -64,14 +63,16 @@ impl RevocationList {
 }
 
 fn parse(contents: &[u8]) -> Result<HashSet<Vec<u8>>, TlsError> {
-    // PEM may follow other text, as in the output of `openssl crl -text`.
-    let mut lines = contents.split(|byte| *byte == b'\n');
-    let lists = if lines.any(|line| line.starts_with(b"-----BEGIN")) {
-        CertificateRevocationListDer::pem_slice_iter(contents)
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| TlsError::RevocationList(error.to_string()))?
+    // Skipping a damaged block could admit a certificate that it revokes.
+    let blocks = pem::blocks(contents)
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>();
+    let blocks = blocks.map_err(|error| TlsError::RevocationList(error.to_string()))?;
+    let lists = if blocks.is_empty() {
+        vec![contents]
     } else {
-        vec![CertificateRevocationListDer::from(contents.to_vec())]
+        let lists = blocks.iter().filter(|block| block.label == "X509 CRL");
+        lists.map(|block| &block.der[..]).collect()
     };
     if lists.is_empty() {
         return Err(TlsError::RevocationList(
@@ -79,7 +80,7 @@ fn parse(contents: &[u8]) -> Result<HashSet<Vec<u8>>, TlsError> {
         ));
     }
     let mut serials = HashSet::new();
-    for list in &lists {
+    for list in lists {
         let (_, list) = CertificateRevocationList::from_der(list)
             .map_err(|error| TlsError::RevocationList(error.to_string()))?;
         serials.extend(

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use metastore_certificates::{
-    Certificate, TrustStore, Usage, VerifyError, schemes, verify_tls12, verify_tls13,
+    Certificate, TrustStore, Usage, VerifyError, pem, schemes, verify_tls12, verify_tls13,
 };
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -79,13 +79,14 @@ enum AllowedNames {
 /// old CAs stay in use.
 fn watch_ca_file(path: &Path) -> Result<WatchedFiles<TrustStore>, TlsError> {
     let is_first_read = AtomicBool::new(true);
-    let name = path.display().to_string();
+    let file = path.to_owned();
 
     WatchedFiles::open(vec![path.to_owned()], move |contents: &[Vec<u8>]| {
-        let has_pem = String::from_utf8_lossy(&contents[0]).contains("-----BEGIN");
+        pem::warn_about_damage(&file, &contents[0]);
+        let has_pem = pem::blocks(&contents[0]).iter().any(Result::is_ok);
         if is_first_read.swap(false, Ordering::Relaxed) && !has_pem {
             tracing::warn!(
-                file = name,
+                file = %file.display(),
                 "the CA file contains no certificates; every certificate is rejected until it does"
             );
             return Ok(TrustStore::default());

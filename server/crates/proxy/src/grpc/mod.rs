@@ -45,6 +45,7 @@ use metastore_grpc::{
     CallType, ConnectionService, RequestBody, ResponseBody, Rpc, Traffic, call, compression,
     counters, profiles, rpc,
 };
+use metastore_network::endpoint::usable_endpoints;
 use metastore_network::sockets::{ACCEPT_RETRY_INTERVAL, Address, BoundSocket, Socket};
 use metastore_network::tls::{ClientTls, Endpoint, ServerTls, TlsSettings};
 use metastore_network::{ListenUrl, ListenerKind, tls};
@@ -87,7 +88,6 @@ struct CommandLine {
 #[derive(Subcommand)]
 enum ProxyCommand {
     /// start the grpc proxy
-    #[command(args_override_self = true)]
     Start(Box<Options>),
 }
 
@@ -102,6 +102,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn start(options: Options) -> anyhow::Result<()> {
+    options.ignored.warn();
     options.check()?;
     let mut log_options = LogOptions::default();
     if options.debug {
@@ -271,7 +272,7 @@ async fn connect(options: &Options) -> anyhow::Result<Cluster> {
         receive_bytes_max: limit(options.max_recv_bytes, defaults.receive_bytes_max),
         ..defaults
     };
-    Ok(Cluster::new(endpoints, dial)?)
+    Ok(Cluster::new(&usable_endpoints(endpoints), dial)?)
 }
 
 fn dial_tls(options: &Options) -> anyhow::Result<Option<ClientTls>> {
@@ -327,7 +328,7 @@ fn sync_endpoints(upstream: &Cluster, interval: Duration) {
                     if urls.is_empty() || urls == current_urls {
                         continue;
                     }
-                    match upstream.replace_endpoints(&urls) {
+                    match upstream.replace_endpoints(&usable_endpoints(&urls)) {
                         Ok(()) => {
                             tracing::info!(
                                 endpoints = urls.join(","),
@@ -396,7 +397,10 @@ impl Proxy {
                     ..DialOptions::default()
                 };
                 tracing::info!("grpcProxyAdvertiseClientURL" = url, "create proxy client");
-                Some(Cluster::new(&[url.to_owned()], dial)?)
+                // Only `/proxy/health` needs this client, so etcd's proxy serves without it.
+                Cluster::new(&[url.to_owned()], dial)
+                    .inspect_err(|error| tracing::warn!(%error, "invalid --advertise-client-url"))
+                    .ok()
             }
         };
 
