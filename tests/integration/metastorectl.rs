@@ -6,3 +6,4 @@ mod bytes;
 mod etcdctl;
 mod failover;
 mod mistakes;
+mod waiting;

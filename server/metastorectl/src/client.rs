@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use metastore_client::{Cluster, Credentials, DialOptions};
 use metastore_network::dns::client_endpoints;
+use metastore_network::endpoint::usable_endpoints;
 use metastore_network::tls::{ClientTls, TlsSettings};
 use metastore_proto::etcdserverpb::auth_client::AuthClient;
 use metastore_proto::etcdserverpb::cluster_client::ClusterClient;
 use metastore_proto::etcdserverpb::kv_client::KvClient;
 use metastore_proto::etcdserverpb::lease_client::LeaseClient;
 use metastore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use metastore_proto::etcdserverpb::watch_client::WatchClient;
 use metastore_proto::etcdserverpb::{StatusRequest, StatusResponse};
 use metastore_proto::v1::mirror_client::MirrorClient;
 use metastore_proto::v1::storage_client::StorageClient;
@@ -148,20 +148,8 @@ impl ClientOptions {
     /// # Errors
     /// A [`Failure`] if the TLS files or all endpoints are invalid.
     pub fn cluster(&self) -> Result<Cluster, Failure> {
-        let dial = self.dial_options()?;
-        Cluster::new(&self.usable_endpoints(&dial), dial).map_err(Failure::bad_args)
-    }
-
-    /// The endpoints for a command that needs any one member. Like etcdctl, it skips invalid ones.
-    /// If all are invalid, they are all returned, so that dialling reports what is wrong.
-    pub fn usable_endpoints(&self, dial: &DialOptions) -> Vec<String> {
-        let mut endpoints = self.endpoints.clone();
-        endpoints
-            .retain(|endpoint| Cluster::new(std::slice::from_ref(endpoint), dial.clone()).is_ok());
-        if endpoints.is_empty() {
-            endpoints.clone_from(&self.endpoints);
-        }
-        endpoints
+        let endpoints = usable_endpoints(&self.endpoints);
+        Cluster::new(&endpoints, self.dial_options()?).map_err(Failure::bad_args)
     }
 }
 
@@ -240,6 +228,21 @@ impl Client {
             }
             tokio::time::sleep(CONNECT_INTERVAL).await;
         }
+        Self::log_in(channel, options).await
+    }
+
+    /// Returns a client whose calls wait until a member is reachable, as those of etcdctl do if
+    /// they have no deadline.
+    ///
+    /// # Errors
+    /// A [`Failure`] if the endpoints or TLS files are invalid, or authentication fails.
+    pub async fn waiting(options: &ClientOptions) -> Result<Self, Failure> {
+        let mut options = options.clone();
+        options.dial.wait_for_connection = Some(|reason| eprintln!("Waiting for {reason}"));
+        Self::log_in(options.cluster()?, &options).await
+    }
+
+    async fn log_in(channel: Cluster, options: &ClientOptions) -> Result<Self, Failure> {
         let to_failure = |status| Failure::new(ExitCode::BadConnection, status_text(&status));
         channel.log_in().await.map_err(to_failure)?;
         Ok(Self {
@@ -261,11 +264,6 @@ impl Client {
     /// The KV service.
     pub fn kv(&self) -> KvClient<Cluster> {
         KvClient::new(self.channel.clone()).max_decoding_message_size(self.receive_bytes_max)
-    }
-
-    /// The Watch service.
-    pub fn watch(&self) -> WatchClient<Cluster> {
-        WatchClient::new(self.channel.clone()).max_decoding_message_size(self.receive_bytes_max)
     }
 
     /// The Lease service.
@@ -303,6 +301,12 @@ impl Client {
     pub async fn status(&self) -> Result<StatusResponse, Failure> {
         self.with_timeout(self.maintenance().status(StatusRequest::default()))
             .await
+    }
+
+    /// Returns once a member has responded to a [waiting](Self::waiting) client, if only with an
+    /// error.
+    pub async fn wait_for_member(&self) {
+        let _ = self.maintenance().status(StatusRequest::default()).await;
     }
 
     /// Runs a call with `--command-timeout`.

@@ -57,14 +57,6 @@ const HINTS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Returns the candidate closest to a mistyped name, if any is close enough.
-pub fn most_similar<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let distance = |candidate: &&str| strsim::damerau_levenshtein(name, candidate);
-    candidates
-        .min_by_key(distance)
-        .filter(|best| distance(best) <= name.len().div_ceil(3))
-}
-
 impl Failure {
     /// Creates a failure with this exit code.
     pub fn new(code: ExitCode, message: impl ToString) -> Self {

@@ -1,5 +1,4 @@
-//! A flag parser compatible with Go's pflag: `--name value`, `--name=value`, `-n value`, `-nvalue`
-//! and bare booleans. Flags may appear anywhere before `--`.
+//! The flags of a command, and their values. `metastore-cli` defines the syntax.
 //!
 //! Keys, values and paths may contain any bytes, so arguments stay `OsString`s until a command
 //! needs a string.
@@ -10,9 +9,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::error::{ContextKind, ErrorKind};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, value_parser};
+use metastore_cli::command_line::{list_item, with_go_syntax};
+use metastore_cli::most_similar;
 use metastore_proto::{parse_boolean, parse_duration, parse_signed, parse_unsigned};
 
-use crate::failure::{Failure, most_similar};
+use crate::failure::Failure;
 use crate::quote::quote;
 
 /// Kind of a flag's value.
@@ -106,6 +110,20 @@ impl FlagSpec {
         self
     }
 
+    /// The flag's definition for clap.
+    pub fn to_clap(self) -> Arg {
+        let flag = Arg::new(self.name)
+            .long(self.name)
+            .short(self.short)
+            .help(self.help);
+        if self.kind == Kind::Boolean {
+            flag.action(ArgAction::SetTrue)
+        } else {
+            flag.action(ArgAction::Append)
+                .value_parser(value_parser!(OsString))
+        }
+    }
+
     /// The environment variable that sets this flag.
     pub fn environment_variable(&self) -> String {
         format!("ETCDCTL_{}", self.name.to_uppercase().replace('-', "_"))
@@ -129,95 +147,44 @@ impl Arguments {
     /// # Errors
     /// A [`Failure`] if a flag is unknown, or its value is missing or invalid.
     pub fn parse(arguments: &[OsString], flags: &[&FlagSpec]) -> Result<Self, Failure> {
-        let mut parsed = Self {
-            values: flags
-                .iter()
-                .map(|flag| (flag.name, flag.default.into()))
-                .collect(),
-            ..Self::default()
+        const BEFORE_SEPARATOR: &str = "before --";
+        const AFTER_SEPARATOR: &str = "after --";
+
+        let positional = |id: &'static str| {
+            let argument = Arg::new(id).action(ArgAction::Append).num_args(1..);
+            argument.value_parser(value_parser!(OsString))
+        };
+        let command = clap::Command::new("")
+            .no_binary_name(true)
+            .disable_help_flag(true)
+            .args(flags.iter().map(|flag| flag.to_clap()))
+            .arg(positional(BEFORE_SEPARATOR))
+            .arg(positional(AFTER_SEPARATOR).last(true));
+        let matches = with_go_syntax(command)
+            .try_get_matches_from(arguments)
+            .map_err(|error| usage_error(&error, flags))?;
+        let given = |id: &str| {
+            let is_given = matches.value_source(id) == Some(ValueSource::CommandLine);
+            let values = matches.get_raw(id).filter(|_| is_given);
+            values.into_iter().flatten()
         };
 
-        let mut rest = arguments.iter();
-        while let Some(argument) = rest.next() {
-            let bytes = argument.as_bytes();
-            if bytes == b"--" {
-                parsed.separator = Some(parsed.positional.len());
-                parsed.positional.extend(rest.cloned());
-                break;
-            }
-
-            if let Some(long) = bytes.strip_prefix(b"--") {
-                let (name, value) = match long.iter().position(|byte| *byte == b'=') {
-                    Some(end) => (&long[..end], Some(&long[end + 1..])),
-                    None => (long, None),
-                };
-                let flag = flags
-                    .iter()
-                    .find(|flag| flag.name.as_bytes() == name)
-                    .ok_or_else(|| {
-                        let name = String::from_utf8_lossy(name);
-                        let hint = match &*name {
-                            "data-dir" => {
-                                Some("use metastoreutl to work on a data directory".to_owned())
-                            }
-                            _ => most_similar(&name, flags.iter().map(|flag| flag.name))
-                                .map(|similar| format!("did you mean --{similar}?")),
-                        };
-                        Failure::error(format!("unknown flag: --{name}")).with_hint(hint)
-                    })?;
-                parsed.parse_value(flag, value, &mut rest)?;
-            } else if bytes.len() > 1 && bytes[0] == b'-' {
-                parsed.parse_shorthands(argument, flags, &mut rest)?;
-            } else {
-                parsed.positional.push(argument.clone());
+        let mut parsed = Self::default();
+        let mut dashes = arguments.iter().filter(|word| *word == "--").count();
+        for flag in flags {
+            parsed.values.insert(flag.name, flag.default.into());
+            for value in given(flag.name) {
+                parsed.set(flag, value)?;
+                // As the value of a flag, `--` separates nothing.
+                dashes = dashes.saturating_sub(usize::from(value == "--"));
             }
         }
+
+        let positional = given(BEFORE_SEPARATOR).chain(given(AFTER_SEPARATOR));
+        parsed.positional = positional.map(OsStr::to_owned).collect();
+        let has_separator = dashes > 0 || given(AFTER_SEPARATOR).next().is_some();
+        parsed.separator = has_separator.then(|| given(BEFORE_SEPARATOR).count());
         Ok(parsed)
-    }
-
-    fn parse_shorthands<'a>(
-        &mut self,
-        argument: &OsStr,
-        flags: &[&FlagSpec],
-        rest: &mut impl Iterator<Item = &'a OsString>,
-    ) -> Result<(), Failure> {
-        let mut letters = &argument.as_bytes()[1..];
-        while let Some((letter, attached)) = letters.split_first() {
-            let letter = char::from(*letter);
-            let flag = flags
-                .iter()
-                .find(|flag| flag.short == Some(letter))
-                .ok_or_else(|| {
-                    let argument = argument.display();
-                    Failure::error(format!("unknown shorthand flag: {letter:?} in {argument}"))
-                })?;
-            if let Some(value) = attached.strip_prefix(b"=") {
-                return self.parse_value(flag, Some(value), rest);
-            }
-            if flag.kind != Kind::Boolean {
-                let value = (!attached.is_empty()).then_some(attached);
-                return self.parse_value(flag, value, rest);
-            }
-            self.parse_value(flag, None, rest)?;
-            letters = attached;
-        }
-        Ok(())
-    }
-
-    fn parse_value<'a>(
-        &mut self,
-        flag: &FlagSpec,
-        value: Option<&[u8]>,
-        rest: &mut impl Iterator<Item = &'a OsString>,
-    ) -> Result<(), Failure> {
-        let value = match value {
-            Some(value) => OsStr::from_bytes(value),
-            None if flag.kind == Kind::Boolean => OsStr::new("true"),
-            None => rest.next().ok_or_else(|| {
-                Failure::error(format!("flag needs an argument: --{}", flag.name))
-            })?,
-        };
-        self.set(flag, value)
     }
 
     /// Sets a flag, as if it had been passed on the command line.
@@ -235,15 +202,7 @@ impl Arguments {
         };
 
         if !valid {
-            let expected = match flag.kind {
-                Kind::Boolean => "true or false",
-                Kind::Signed | Kind::Unsigned => "an integer without a unit",
-                Kind::Duration => "a duration with a unit, such as 500ms, 10s or 1h",
-                Kind::Text | Kind::Bytes | Kind::List => "valid UTF-8",
-            };
-            let value = quote(value.as_bytes());
-            let message = format!("invalid argument {value} for \"--{}\" flag", flag.name);
-            return Err(Failure::error(message).with_hint(Some(format!("expected {expected}"))));
+            return Err(invalid_value(flag.name, flag.kind, value));
         }
 
         let is_repeated = self.explicitly_set.contains(&flag.name);
@@ -303,14 +262,52 @@ impl Arguments {
         Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or_default())
     }
 
-    /// Returns the values of a list flag. Strips spaces and quotes, because `docker --env-file`
-    /// keeps them in a value. Keeps empty values, so that `endpoint health` fails for `$A,$B` if
+    /// Returns the values of a list flag. Keeps empty values, so that `endpoint health` fails for `$A,$B` if
     /// one of the variables is not set.
     pub fn list(&self, name: &str) -> Vec<String> {
         self.text(name)
             .split(',')
-            .map(|part| part.trim().trim_matches('"').trim().to_owned())
+            .map(|part| list_item(part).to_owned())
             .collect()
+    }
+}
+
+fn invalid_value(name: &str, kind: Kind, value: &OsStr) -> Failure {
+    let expected = match kind {
+        Kind::Boolean => "true or false",
+        Kind::Signed | Kind::Unsigned => "an integer without a unit",
+        Kind::Duration => "a duration with a unit, such as 500ms, 10s or 1h",
+        Kind::Text | Kind::Bytes | Kind::List => "valid UTF-8",
+    };
+    let value = quote(value.as_bytes());
+    let message = format!("invalid argument {value} for \"--{name}\" flag");
+    Failure::error(message).with_hint(Some(format!("expected {expected}")))
+}
+
+/// Words one of clap's errors as pflag does.
+fn usage_error(error: &clap::Error, flags: &[&FlagSpec]) -> Failure {
+    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let flag = context(ContextKind::InvalidArg);
+    // clap appends the placeholder of a known flag's value.
+    let flag = flag.split([' ', '[']).next().unwrap_or_default();
+    match (error.kind(), flag.strip_prefix("--")) {
+        (ErrorKind::UnknownArgument, Some(name)) => {
+            let hint = match name {
+                "data-dir" => Some("use metastoreutl to work on a data directory".to_owned()),
+                _ => most_similar(name, flags.iter().map(|flag| flag.name))
+                    .map(|similar| format!("did you mean --{similar}?")),
+            };
+            Failure::error(format!("unknown flag: {flag}")).with_hint(hint)
+        }
+        (ErrorKind::UnknownArgument, None) => {
+            Failure::error(format!("unknown shorthand flag: {flag}"))
+        }
+        (ErrorKind::InvalidValue, _) => Failure::error(format!("flag needs an argument: {flag}")),
+        (ErrorKind::ValueValidation, Some(name)) => {
+            let value = context(ContextKind::InvalidValue);
+            invalid_value(name, Kind::Boolean, value.as_ref())
+        }
+        (kind, _) => Failure::error(kind),
     }
 }
 
@@ -357,13 +354,28 @@ mod tests {
         let parsed = parse("a -- --prefix b").expect("valid");
         assert_eq!(parsed.positional, ["a", "--prefix", "b"]);
         assert_eq!(parsed.separator, Some(1));
-        assert!(parse("--unknown").is_err());
-        assert!(parse("--rev x").is_err());
+        assert_eq!(parse("a --").expect("valid").separator, Some(1));
+        assert_eq!(parse("a -w --").expect("valid").separator, None);
+        let parsed = parse("a --prefix - --rev -1 b -- --").expect("valid");
+        assert_eq!(parsed.positional, ["a", "-", "b", "--"]);
         assert_eq!(
             parse("--endpoints \"a\",b --endpoints \"c\"")
                 .expect("valid")
                 .list("endpoints"),
             ["a", "b", "c"]
         );
+    }
+
+    #[test]
+    fn usage_errors_name_the_flag() {
+        for (line, message) in [
+            ("--unknown=1", "unknown flag: --unknown"),
+            ("a -x", "unknown shorthand flag: -x"),
+            ("--rev", "flag needs an argument: --rev"),
+            ("--rev x", r#"invalid argument "x" for "--rev" flag"#),
+            ("--prefix=x", r#"invalid argument "x" for "--prefix" flag"#),
+        ] {
+            assert_eq!(parse(line).expect_err(line).message, message);
+        }
     }
 }

@@ -21,9 +21,13 @@ mod watch;
 
 use std::process::ExitCode;
 
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
+
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     use_built_in_resolvers();
+    show_pem_warnings();
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match commands::run(&arguments) {
         Ok(()) => ExitCode::SUCCESS,
@@ -37,6 +41,20 @@ fn main() -> ExitCode {
             ExitCode::from(failure.code)
         }
     }
+}
+
+/// Prints the warnings about damaged PEM blocks. The libraries' other log lines are for servers.
+fn show_pem_warnings() {
+    let target = metastore_certificates::pem::LOG_TARGET;
+    let layer = tracing_subscriber::fmt::layer()
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .with_target(false)
+        .without_time();
+    tracing_subscriber::registry()
+        .with(layer)
+        .with(Targets::new().with_target(target, tracing::Level::WARN))
+        .init();
 }
 
 /// Resolves names through `/etc/hosts` and DNS only, like etcdctl. A static glibc would otherwise

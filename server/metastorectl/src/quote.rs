@@ -75,6 +75,26 @@ pub fn split_once(text: &[u8], is_separator: impl Fn(&u8) -> bool) -> Option<(&[
     Some((&text[..end], &text[end + 1..]))
 }
 
+/// Strips Unicode white space from both ends, like Go's `strings.TrimSpace`.
+pub fn trim_space(text: &[u8]) -> &[u8] {
+    let start = text.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    let text = &text[start.len() - start.trim_start().len()..];
+    let last = text.utf8_chunks().last();
+    let last = last.filter(|chunk| chunk.invalid().is_empty());
+    let end = last.map_or("", |chunk| chunk.valid());
+    &text[..text.len() - (end.len() - end.trim_end().len())]
+}
+
+/// Splits `text` before its first Unicode white space, which must precede any invalid UTF-8.
+pub fn split_word(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    let end = text
+        .utf8_chunks()
+        .next()?
+        .valid()
+        .find(char::is_whitespace)?;
+    Some(text.split_at(end))
+}
+
 /// Parses the escape sequence after a backslash.
 fn unescape<'a>(rest: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (kind, tail) = rest.split_first()?;

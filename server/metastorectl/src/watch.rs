@@ -20,6 +20,9 @@ pub struct Watch {
     responses: Option<ClusterWatch>,
     is_created: bool,
     is_cancelled: bool,
+    requires_leader: bool,
+    /// Progress requests that have not been sent yet.
+    progress_requests: usize,
 }
 
 impl Watch {
@@ -31,20 +34,38 @@ impl Watch {
             responses: None,
             is_created: false,
             is_cancelled: false,
+            requires_leader: false,
+            progress_requests: 0,
         }
+    }
+
+    /// Makes the watch fail with `no leader` instead of waiting for an election, like a clientv3
+    /// watch with `WithRequireLeader`.
+    #[must_use]
+    pub fn requiring_leader(self) -> Self {
+        Self {
+            requires_leader: true,
+            ..self
+        }
+    }
+
+    /// Makes [`Watch::next`] request a progress notification, once the watch is open.
+    pub fn request_progress(&mut self) {
+        self.progress_requests += 1;
     }
 
     /// Returns the next response, or `None` after a cancellation.
     ///
     /// # Errors
-    /// A status that retrying on another member cannot fix, such as `no leader` or a failed login.
+    /// A status that retrying on another member cannot fix, such as that of a failed login.
     pub async fn next(&mut self) -> Result<Option<pb::WatchResponse>, Status> {
         // The server keeps the stream open after a cancellation, so do not wait for it to close.
         while !self.is_cancelled {
             let response = match self.receive().await {
                 Ok(response) => response,
-                // Like clientv3, do not resume the watch after a `no leader` error.
-                Err(status) if EtcdError::NoLeader.matches(&status) => return Err(status),
+                Err(status) if self.requires_leader && EtcdError::NoLeader.matches(&status) => {
+                    return Err(status);
+                }
                 Err(status) if is_member_unavailable(&status) => {
                     self.responses = None;
                     tokio::time::sleep(RETRY_INTERVAL).await;
@@ -65,14 +86,15 @@ impl Watch {
             Some(responses) => responses,
             closed => {
                 // Refresh the auth token first: if it has expired, the member would cancel the
-                // resumed watch.
-                if self.is_created {
-                    self.cluster.log_in().await?;
-                }
+                // watch.
+                self.cluster.log_in().await?;
                 let create = self.create.clone();
                 closed.insert(self.cluster.watch(&Default::default(), create).await?)
             }
         };
+        for _ in 0..std::mem::take(&mut self.progress_requests) {
+            responses.request_progress();
+        }
         responses.next().await
     }
 

@@ -240,7 +240,7 @@ async fn user_add(context: Context) -> Result<(), Failure> {
         }
     };
 
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::AuthUserAddRequest {
         name: name.into(),
         password,
@@ -255,7 +255,7 @@ async fn user_add(context: Context) -> Result<(), Failure> {
 
 async fn user_delete(context: Context) -> Result<(), Failure> {
     let [name] = exact_args(&context, "user delete needs one argument: the name")?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::AuthUserDeleteRequest { name: name.into() };
     let response = client.auth().user_delete(request).await?.into_inner();
     context
@@ -265,7 +265,7 @@ async fn user_delete(context: Context) -> Result<(), Failure> {
 
 async fn user_get(context: Context) -> Result<(), Failure> {
     let [name] = exact_args(&context, "user get needs one argument: the name")?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::AuthUserGetRequest { name: name.into() };
     let response = client.auth().user_get(request).await?.into_inner();
     if !context.arguments.boolean("detail") {
@@ -283,7 +283,7 @@ async fn user_get(context: Context) -> Result<(), Failure> {
 
 async fn user_list(context: Context) -> Result<(), Failure> {
     exact_args::<0>(&context, "user list takes no arguments")?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let response = client
         .auth()
         .user_list(pb::AuthUserListRequest {})
@@ -300,7 +300,7 @@ async fn user_list(context: Context) -> Result<(), Failure> {
 async fn user_password(context: Context) -> Result<(), Failure> {
     let [name] = exact_args(&context, "user passwd needs one argument: the name")?;
     let password = new_password(name, context.arguments.boolean("interactive")).await?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::AuthUserChangePasswordRequest {
         name: name.into(),
         password,
@@ -321,7 +321,7 @@ async fn user_grant_role(context: Context) -> Result<(), Failure> {
         &context,
         "user grant-role needs two arguments: user and role",
     )?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::AuthUserGrantRoleRequest {
         user: user.into(),
         role: role.into(),
@@ -339,7 +339,7 @@ async fn user_revoke_role(context: Context) -> Result<(), Failure> {
         &context,
         "user revoke-role needs two arguments: user and role",
     )?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::AuthUserRevokeRoleRequest {
         name: user.into(),
         role: role.into(),
@@ -354,7 +354,7 @@ async fn user_revoke_role(context: Context) -> Result<(), Failure> {
 
 async fn role_add(context: Context) -> Result<(), Failure> {
     let [name] = exact_args(&context, "role add needs one argument: the name")?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::AuthRoleAddRequest { name: name.into() };
     let response = client.auth().role_add(request).await?.into_inner();
     context
@@ -364,7 +364,7 @@ async fn role_add(context: Context) -> Result<(), Failure> {
 
 async fn role_delete(context: Context) -> Result<(), Failure> {
     let [name] = exact_args(&context, "role delete needs one argument: the name")?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::AuthRoleDeleteRequest { role: name.into() };
     let response = client.auth().role_delete(request).await?.into_inner();
     context
@@ -374,7 +374,7 @@ async fn role_delete(context: Context) -> Result<(), Failure> {
 
 async fn role_get(context: Context) -> Result<(), Failure> {
     let [name] = exact_args(&context, "role get needs one argument: the name")?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::AuthRoleGetRequest { role: name.into() };
     let response = client.auth().role_get(request).await?.into_inner();
     context.printer.role(name, &response)
@@ -382,7 +382,7 @@ async fn role_get(context: Context) -> Result<(), Failure> {
 
 async fn role_list(context: Context) -> Result<(), Failure> {
     exact_args::<0>(&context, "role list takes no arguments")?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let response = client
         .auth()
         .role_list(pb::AuthRoleListRequest {})
@@ -407,7 +407,7 @@ async fn role_grant_permission(context: Context) -> Result<(), Failure> {
     let perm_type = permission::Type::from_str_name(&kind.to_uppercase())
         .ok_or_else(|| Failure::bad_args(format!("invalid permission type: {kind}")))?;
     let (key, range_end) = permission_range(&context, start.as_bytes(), rest.first())?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::AuthRoleGrantPermissionRequest {
         name: name.into(),
         perm: Some(Permission {
@@ -434,7 +434,7 @@ async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
     };
     let name = text(name)?;
     let (key, range_end) = permission_range(&context, start.as_bytes(), rest.first())?;
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::AuthRoleRevokePermissionRequest {
         role: name.into(),
         key,

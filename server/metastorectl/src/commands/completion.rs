@@ -1,14 +1,10 @@
 //! `completion`: shell completion scripts, which clap generates from the command table.
 
-use clap::{Arg, ArgAction};
 use clap_complete::Shell;
 
-use super::{Command, Context, GLOBAL_FLAGS, command, commands};
+use super::{Command, Context, PROGRAM, command, command_tree};
 use crate::failure::Failure;
-use crate::flags::{FlagSpec, Kind};
 use crate::terminal::write_stdout;
-
-const PROGRAM: &str = "metastorectl";
 
 pub(super) const COMMANDS: &[Command] = &[command(
     &["completion"],
@@ -30,38 +26,8 @@ fn completion(context: &Context) -> Result<(), Failure> {
             "invalid argument {shell:?} for \"{PROGRAM} completion\""
         ))
     })?;
-    let program = clap::Command::new(PROGRAM)
-        .disable_help_flag(true)
-        .args(GLOBAL_FLAGS.iter().map(|flag| argument(flag).global(true)));
-    let mut program = commands().fold(program, |program, command| add(program, command, 0));
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut program, PROGRAM, &mut script);
+    clap_complete::generate(shell, &mut command_tree(), PROGRAM, &mut script);
     write_stdout(&script);
     Ok(())
-}
-
-/// Adds `command` below `parent`, the clap command for `command.path[..depth]`.
-fn add(parent: clap::Command, command: &Command, depth: usize) -> clap::Command {
-    let Some(word) = command.path.get(depth) else {
-        return parent
-            .about(command.help)
-            .args(command.flags.iter().map(argument));
-    };
-    match parent.find_subcommand(word) {
-        Some(_) => parent.mut_subcommand(word, |group| add(group, command, depth + 1)),
-        None => parent.subcommand(add(clap::Command::new(word), command, depth + 1)),
-    }
-}
-
-fn argument(flag: &FlagSpec) -> Arg {
-    let action = if flag.kind == Kind::Boolean {
-        ArgAction::SetTrue
-    } else {
-        ArgAction::Set
-    };
-    Arg::new(flag.name)
-        .long(flag.name)
-        .short(flag.short)
-        .help(flag.help)
-        .action(action)
 }

@@ -62,6 +62,9 @@ struct Session {
 
 impl Session {
     async fn start(client: &Client, ttl: i64, expiry_error: &'static str) -> Result<Self, Failure> {
+        // Wait for a member first, so that the waiting does not count against the TTL.
+        client.wait_for_member().await;
+
         let sent_at = Instant::now();
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         let lease = client.lease().lease_grant(request).await?.into_inner();
@@ -312,7 +315,7 @@ async fn lock(context: Context) -> Result<(), Failure> {
             "usage: lock <lockname> [exec-command arg1 arg2 ...]",
         ));
     };
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let ttl = match context.arguments.number("ttl") {
         ..=0 => SESSION_TTL_SECONDS,
         seconds => seconds,
@@ -395,14 +398,14 @@ async fn elect(context: Context) -> Result<(), Failure> {
 }
 
 async fn campaign(context: &Context, name: &OsStr, proposal: &OsStr) -> Result<(), Failure> {
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let session = Session::start(&client, SESSION_TTL_SECONDS, "elect: session expired").await?;
     hold(context, &client, session, name, proposal).await
 }
 
 /// Prints the current leader and every leader change.
 async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let prefix = queue_prefix(name);
     loop {
         let response = client

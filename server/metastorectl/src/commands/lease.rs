@@ -10,7 +10,7 @@ use super::{Command, Context, command};
 use crate::client::Client;
 use crate::failure::{ExitCode, Failure, status_text};
 use crate::flags::boolean_flag;
-use crate::output::Format;
+use crate::output::{Format, hex_lease_id};
 use crate::terminal::print_line;
 
 /// Delay before a renewal is retried on another member.
@@ -91,13 +91,13 @@ async fn revoke(context: Context) -> Result<(), Failure> {
         })?;
     context
         .printer
-        .lease_revoke(&format!("lease {id:016x} revoked"), &response)
+        .lease_revoke(&format!("lease {} revoked", hex_lease_id(id)), &response)
 }
 
 async fn time_to_live(context: Context) -> Result<(), Failure> {
     let id = lease_id(&context, "timetolive")?;
     let keys = context.arguments.boolean("keys");
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = pb::LeaseTimeToLiveRequest { id, keys };
     let response = client
         .lease()
@@ -109,7 +109,7 @@ async fn time_to_live(context: Context) -> Result<(), Failure> {
 }
 
 async fn list(context: Context) -> Result<(), Failure> {
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let response = client
         .lease()
         .lease_leases(pb::LeaseLeasesRequest {})
@@ -121,8 +121,9 @@ async fn list(context: Context) -> Result<(), Failure> {
 
 async fn keep_alive(context: Context) -> Result<(), Failure> {
     let id = lease_id(&context, "keep-alive")?;
-    let client = context.client().await?;
     if context.arguments.boolean("once") {
+        let client = context.waiting_client().await?;
+        client.wait_for_member().await;
         let response = client
             .channel
             .renew_lease(LeaseId(id), client.command_timeout);
@@ -135,13 +136,15 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
         }
         return context.printer.lease_keep_alive(&response);
     }
+
+    let client = context.client().await?;
     // The lease's TTL is unknown until the first response, so assume that it equals clientv3's
     // first-keepalive timeout.
     let ttl = context.options.dial.dial_timeout + Duration::from_secs(1);
     let print_renewal = |response: &_| context.printer.lease_keep_alive(response);
     renew_until_expired(&client, id, Instant::now(), ttl, print_renewal).await?;
     if context.printer.format == Format::Simple {
-        print_line(format!("lease {id:016x} expired or revoked."));
+        print_line(format!("lease {} expired or revoked.", hex_lease_id(id)));
     }
     Ok(())
 }

@@ -254,11 +254,16 @@ async fn save_snapshot(context: Context) -> Result<(), Failure> {
             ),
         ));
     }
-    let client = context.client().await?;
+    let has_deadline = context.arguments.is_set("command-timeout");
+    let client = if has_deadline {
+        context.client().await?
+    } else {
+        context.waiting_client().await?
+    };
     let saving = save_stream(&client, Path::new(path));
     // Apply `--command-timeout` only if the user has set it, because saving a large snapshot takes
     // a long time.
-    let version = if context.arguments.is_set("command-timeout") {
+    let version = if has_deadline {
         tokio::time::timeout(client.command_timeout, saving)
             .await
             .unwrap_or_else(|_| Err(Failure::error("context deadline exceeded")))

@@ -96,10 +96,10 @@ async fn make_mirror(context: Context) -> Result<(), Failure> {
     let options = context
         .options
         .destination(destination, &context.arguments)?;
-    let source = context.client().await?;
+    let source = context.waiting_client().await?;
     let prefix = context.arguments.key("prefix");
     let mirror = Mirror {
-        destination: Client::connect(&options).await?,
+        destination: Client::waiting(&options).await?,
         destination_prefix: if destination_prefix.is_empty() && !no_prefix {
             prefix.clone()
         } else {
@@ -203,7 +203,7 @@ impl Mirror {
                 let pair = event.kv.as_ref().map(decode_pair).unwrap_or_default();
                 let is_new_revision = last_revision != 0 && pair.mod_revision > last_revision;
                 if is_new_revision || operations.len() == self.operations_max {
-                    self.commit(&mut operations).await?;
+                    self.commit(&mut operations, last_revision).await?;
                 }
                 last_revision = pair.mod_revision;
 
@@ -224,12 +224,18 @@ impl Mirror {
                 });
                 self.copied_key_count.fetch_add(1, Ordering::Relaxed);
             }
-            self.commit(&mut operations).await?;
+            self.commit(&mut operations, last_revision).await?;
         }
         Err(Failure::error("the source ended the watch"))
     }
 
-    async fn commit(&self, operations: &mut Vec<pb::RequestOp>) -> Result<(), Failure> {
+    /// Writes changes of one revision. A write whose response is lost is not repeated: the first
+    /// attempt could still be applied later, and overwrite newer changes.
+    async fn commit(
+        &self,
+        operations: &mut Vec<pb::RequestOp>,
+        revision: i64,
+    ) -> Result<(), Failure> {
         if operations.is_empty() {
             return Ok(());
         }
@@ -237,7 +243,14 @@ impl Mirror {
             success: std::mem::take(operations),
             ..Default::default()
         };
-        self.destination.kv().txn(request).await?;
+        let result = self.destination.kv().txn(request).await;
+        result.map_err(|status| {
+            let hint = format!(
+                "continue with --rev={revision}; without it, keys that were deleted in the \
+                 meantime stay in the destination"
+            );
+            Failure::from(status).with_hint(Some(hint))
+        })?;
         Ok(())
     }
 }

@@ -22,15 +22,19 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use metastore_cli::command_line::{Subcommands, locate};
+use metastore_cli::most_similar;
 use metastore_proto::version::{ETCD_VERSION, Version};
 
 use crate::client::{Client, ClientOptions};
-use crate::failure::{Failure, most_similar};
+use crate::failure::Failure;
 use crate::flags::{
     Arguments, FlagSpec, Kind, boolean_flag, bytes_flag, flag, number_flag, text_flag,
 };
 use crate::output::Printer;
 use crate::terminal::{print_line, write_stdout};
+
+const PROGRAM: &str = "metastorectl";
 
 type Handler = fn(Context) -> BoxFuture<'static, Result<(), Failure>>;
 
@@ -150,7 +154,7 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "command-timeout",
         Kind::Duration,
         "5s",
-        "Timeout for short-running commands. Watches and locks have no timeout. Snapshots, hashes, defragmentation and physical compaction have one only if you set this flag",
+        "Timeout for short-running commands. Watches, locks, transactions, and commands on users and roles have none, and wait for a member. Snapshots, hashes, defragmentation and physical compaction have one only if you set this flag",
     ),
     flag(
         "keepalive-time",
@@ -252,6 +256,14 @@ impl Context {
         Client::connect(&self.options).await
     }
 
+    /// Returns a client for a command without a deadline, whose calls wait for a member.
+    ///
+    /// # Errors
+    /// A [`Failure`] if the endpoints or TLS files are invalid, or authentication fails.
+    pub async fn waiting_client(&self) -> Result<Client, Failure> {
+        Client::waiting(&self.options).await
+    }
+
     /// Like [`Self::client`], but connects only to `endpoint`.
     pub async fn client_for(&self, endpoint: &str) -> Result<Client, Failure> {
         Client::connect(&self.options.with_endpoint(endpoint)).await
@@ -292,6 +304,7 @@ pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
                 print_line(format!("metastorectl {}", env!("CARGO_PKG_VERSION")));
                 return Ok(());
             }
+            let path: Vec<_> = path.iter().map(String::as_str).collect();
             write_stdout(help(&path).as_bytes());
             return Ok(());
         }
@@ -371,54 +384,55 @@ fn warn_about_unknown_variables() {
 enum ParsedCommand {
     Command(&'static Command, Vec<OsString>),
     /// The path of the command group to list, and the flags that were given.
-    Help(Vec<&'static str>, Vec<OsString>),
+    Help(Vec<String>, Vec<OsString>),
 }
 
 /// Resolves the subcommand path. Flags may appear between subcommands, and a unique prefix may
 /// abbreviate each one.
 fn find_command(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
-    let mut path: Vec<&'static str> = Vec::new();
-    let mut rest = Vec::new();
-    let mut remaining = arguments.iter();
-    while let Some(argument) = remaining.next() {
-        if argument == "--" {
-            return match remaining.next() {
-                Some(word) => Err(unknown_command(&path, &word.to_string_lossy())),
-                None => Ok(ParsedCommand::Help(path, rest)),
-            };
-        }
-
-        // The lossy UTF-8 conversion is only used to match names. The command receives the original
-        // bytes.
-        let text = argument.to_string_lossy();
-        if text.starts_with('-') && text.len() > 1 {
-            rest.push(argument.clone());
-            if takes_value(&text)
-                && let Some(value) = remaining.next()
-            {
-                rest.push(value.clone());
-            }
-            continue;
-        }
-
-        if argument == "help" && path.is_empty() {
-            let topics: Vec<_> = remaining.cloned().collect();
-            return match find_command(&topics)? {
-                ParsedCommand::Command(command, _) => {
-                    Ok(ParsedCommand::Command(command, vec!["-h".into()]))
-                }
-                help => Ok(help),
-            };
-        }
-
-        path.push(match_subcommand(&path, &text).ok_or_else(|| unknown_command(&path, &text))?);
-        let full_match = commands().find(|command| command.path == path.as_slice());
-        if let Some(command) = full_match {
-            rest.extend(remaining.cloned());
-            return Ok(ParsedCommand::Command(command, rest));
-        }
+    let tree = command_tree();
+    let located = locate(&tree, arguments, Subcommands::Abbreviated);
+    let path = &located.path[..];
+    if let Some(command) = commands().find(|command| command.path == path) {
+        return Ok(ParsedCommand::Command(command, located.arguments()));
     }
-    Ok(ParsedCommand::Help(path, rest))
+
+    match located.rest {
+        [word, topics @ ..] if word == "help" && path.is_empty() => match find_command(topics)? {
+            ParsedCommand::Command(command, _) => {
+                Ok(ParsedCommand::Command(command, vec!["-h".into()]))
+            }
+            help => Ok(help),
+        },
+        rest => match rest.iter().find(|word| *word != "--") {
+            Some(word) => Err(unknown_command(path, &word.to_string_lossy())),
+            None => {
+                let path = path.iter().map(ToString::to_string).collect();
+                Ok(ParsedCommand::Help(path, located.flags))
+            }
+        },
+    }
+}
+
+/// The command table, as clap's definitions.
+fn command_tree() -> clap::Command {
+    let program = clap::Command::new(PROGRAM)
+        .disable_help_flag(true)
+        .args(GLOBAL_FLAGS.iter().map(|flag| flag.to_clap().global(true)));
+    commands().fold(program, |program, command| add(program, command, 0))
+}
+
+/// Adds `command` below `parent`, the clap command for `command.path[..depth]`.
+fn add(parent: clap::Command, command: &Command, depth: usize) -> clap::Command {
+    let Some(word) = command.path.get(depth) else {
+        return parent
+            .about(command.help)
+            .args(command.flags.iter().map(|flag| flag.to_clap()));
+    };
+    match parent.find_subcommand(word) {
+        Some(_) => parent.mut_subcommand(word, |group| add(group, command, depth + 1)),
+        None => parent.subcommand(add(clap::Command::new(word), command, depth + 1)),
+    }
 }
 
 fn subcommands(path: &[&str]) -> BTreeSet<&'static str> {
@@ -428,49 +442,17 @@ fn subcommands(path: &[&str]) -> BTreeSet<&'static str> {
         .collect()
 }
 
-/// Returns the subcommand of `path` that an argument names or abbreviates.
-fn match_subcommand(path: &[&str], argument: &str) -> Option<&'static str> {
-    let mut candidates = subcommands(path);
-    // An empty argument, such as an unset shell variable, abbreviates nothing.
-    candidates.retain(|word| !argument.is_empty() && word.starts_with(argument));
-    match candidates.len() {
-        1 => candidates.pop_first(),
-        _ => candidates.take(argument),
-    }
-}
-
 fn unknown_command(path: &[&str], argument: &str) -> Failure {
     let parent = [&["metastorectl"], path].concat().join(" ");
     let hint = match (path, argument) {
         // etcdctl had these two subcommands up to version 3.5, so users may still try them.
         (["snapshot"], "restore" | "status") => format!("use `metastoreutl snapshot {argument}`"),
-        _ => match most_similar(argument, subcommands(path).into_iter()) {
+        _ => match most_similar(argument, subcommands(path)) {
             Some(similar) => format!("did you mean `{parent} {similar}`?"),
             None => format!("`{parent} --help` lists the commands"),
         },
     };
     Failure::error(format!("unknown command {argument:?} for {parent:?}")).with_hint(Some(hint))
-}
-
-/// Whether a flag takes the next argument as its value.
-fn takes_value(argument: &str) -> bool {
-    if argument.contains('=') {
-        return false;
-    }
-    let all_flags = || {
-        GLOBAL_FLAGS
-            .iter()
-            .chain(commands().flat_map(|command| command.flags))
-    };
-    let found = match argument.strip_prefix("--") {
-        Some(name) => all_flags().find(|flag| flag.name == name),
-        None if argument.len() == 2 => {
-            let letter = argument.chars().nth(1);
-            all_flags().find(|flag| flag.short == letter)
-        }
-        None => None,
-    };
-    found.is_some_and(|flag| flag.kind != Kind::Boolean)
 }
 
 fn version() -> Result<(), Failure> {

@@ -11,7 +11,7 @@ use super::key_value::{DEL_FLAGS, GET_FLAGS, PUT_FLAGS, del_request, get_request
 use super::{Command, Context, command};
 use crate::failure::{ExitCode, Failure};
 use crate::flags::{Arguments, FlagSpec, boolean_flag};
-use crate::quote::{split_arguments, split_once, unquote};
+use crate::quote::{split_arguments, split_once, split_word, trim_space, unquote};
 use crate::terminal::print_line;
 
 pub(super) const COMMANDS: &[Command] = &[command(
@@ -29,7 +29,7 @@ async fn txn(context: Context) -> Result<(), Failure> {
         ));
     }
     let interactive = context.arguments.boolean("interactive");
-    let client = context.client().await?;
+    let client = context.waiting_client().await?;
     let request = tokio::task::spawn_blocking(move || read_txn(interactive))
         .await
         .map_err(Failure::error)??;
@@ -76,7 +76,7 @@ fn read_section(input: &mut impl BufRead) -> Result<Vec<Vec<u8>>, Failure> {
         if !line.ends_with(b"\n") {
             return Err(invalid("EOF"));
         }
-        match line.trim_ascii() {
+        match trim_space(&line) {
             b"" => return Ok(lines),
             line => lines.push(line.to_owned()),
         }
@@ -122,11 +122,10 @@ fn parse_compare(bytes: &[u8]) -> Result<pb::Compare, Failure> {
     let line = String::from_utf8_lossy(bytes);
     let malformed = || invalid(format!("malformed comparison: {line}"));
     let (target, rest) = split_once(bytes, |byte| *byte == b'(').ok_or_else(malformed)?;
-    let (key, rest) = unquote(rest.trim_ascii_start()).ok_or_else(malformed)?;
+    let (key, rest) = unquote(trim_space(rest)).ok_or_else(malformed)?;
     let rest = rest.strip_prefix(b")").ok_or_else(malformed)?;
-    let (operator, rest) =
-        split_once(rest.trim_ascii_start(), u8::is_ascii_whitespace).ok_or_else(malformed)?;
-    let (value, _) = unquote(rest.trim_ascii_start()).ok_or_else(malformed)?;
+    let (operator, rest) = split_word(trim_space(rest)).ok_or_else(malformed)?;
+    let (value, _) = unquote(trim_space(rest)).ok_or_else(malformed)?;
 
     let parse_integer = || {
         std::str::from_utf8(&value)
@@ -187,6 +186,15 @@ mod tests {
         assert!(parse_operation(b"put key").is_err());
         assert!(parse_operation(b"put key value").is_ok());
         assert!(parse_operation(b"put key --ignore-value").is_ok());
+    }
+
+    #[test]
+    fn spaces_from_a_web_page_are_trimmed() {
+        let mut input = "\u{a0}put a\u{a0}b c\u{a0}\r\n\u{3000}\nnext\n".as_bytes();
+        let lines = read_section(&mut input).expect("valid");
+        assert_eq!(lines, ["put a\u{a0}b c".as_bytes()]);
+        let compare = parse_compare("mod(\"a\")\u{a0}>\u{a0}\"0\"".as_bytes()).expect("valid");
+        assert_eq!(compare.result, CompareResult::Greater as i32);
     }
 
     #[test]

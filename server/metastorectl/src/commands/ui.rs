@@ -1,5 +1,6 @@
 //! The `ui` command: opens a member's web UI with this client's certificate and user.
 
+use metastore_network::endpoint::usable_endpoints;
 use metastore_ui_proxy::{Error, Options};
 
 use super::{Command, Context, command};
@@ -36,7 +37,7 @@ async fn ui(context: Context) -> Result<(), Failure> {
     };
 
     let dial = context.options.dial_options()?;
-    let endpoints = context.options.usable_endpoints(&dial);
+    let endpoints = usable_endpoints(&context.options.endpoints);
     let result = metastore_ui_proxy::run(&endpoints, dial, options).await;
     result.map_err(|error| match error {
         Error::Dial(_) => Failure::bad_args(error),

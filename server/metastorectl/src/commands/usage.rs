@@ -18,7 +18,7 @@ use crate::client::Client;
 use crate::failure::{ExitCode, Failure};
 use crate::flags::{Kind, flag};
 use crate::output::json::{Object, array, string};
-use crate::output::{Format, decode_pair, table};
+use crate::output::{Format, decode_pair};
 use crate::terminal::print_line;
 use crate::watch::Watch;
 use crate::{keys, progress};
@@ -464,7 +464,10 @@ impl Report {
             let rows: Vec<_> = rows.into_iter().map(|row| self.cells(row)).collect();
             print_line("");
             if format == Format::Table {
-                table::print(&header, rows.into_iter().map(Vec::from));
+                print_line(metastore_cli::table(
+                    &header,
+                    rows.into_iter().map(Vec::from),
+                ));
                 continue;
             }
             for [size, keys, writes, written, name] in

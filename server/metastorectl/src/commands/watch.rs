@@ -3,17 +3,15 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
+use std::sync::Arc;
 
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb as pb;
-use pb::watch_request::RequestUnion;
 use tokio::io::AsyncBufReadExt;
-use tokio::sync::mpsc;
-use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{broadcast, mpsc};
 
 use super::{Command, Context, command};
-use crate::client::Client;
 use crate::failure::{ExitCode, Failure};
 use crate::flags::{Arguments, FlagSpec, boolean_flag, number_flag};
 use crate::keys;
@@ -106,89 +104,46 @@ fn parse(arguments: &Arguments, environment_range: &[OsString]) -> Result<WatchA
     })
 }
 
-/// The watch stream of the interactive mode.
-struct WatchStream {
-    requests: mpsc::Sender<pb::WatchRequest>,
-    responses: mpsc::Receiver<Result<pb::WatchResponse, tonic::Status>>,
-}
-
-const RESPONSE_QUEUE_CAPACITY: usize = 16;
-/// Backpressure: while the request queue is full, no more lines are read from stdin.
-const REQUEST_QUEUE_CAPACITY: usize = 16;
-
-impl WatchStream {
-    /// Opens the stream. Does not wait for the response: a server may send nothing before the first
-    /// request.
-    fn open(client: &Client) -> Self {
-        let (requests, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-        let (sender, responses) = mpsc::channel(RESPONSE_QUEUE_CAPACITY);
-        let mut watch = client.watch();
-        tokio::spawn(async move {
-            let stream = ReceiverStream::new(receiver);
-            let mut stream = match watch.watch(stream).await {
-                Ok(response) => response.into_inner(),
-                Err(status) => {
-                    let _ = sender.send(Err(status)).await;
-                    return;
-                }
-            };
-            while let Some(response) = stream.next().await {
-                if sender.send(response).await.is_err() {
-                    return;
-                }
-            }
-        });
-        Self {
-            requests,
-            responses,
-        }
-    }
-}
-
 async fn watch(context: Context) -> Result<(), Failure> {
     let environment_range = key_range_from_environment()?;
     if context.arguments.boolean("interactive") {
-        let client = context.client().await?;
-        return run_interactive(&context, WatchStream::open(&client), &environment_range).await;
+        return run_interactive(&context, &environment_range).await;
     }
     let spec = parse(&context.arguments, &environment_range)?;
-    let client = context.client().await?;
-    let exec_by_watch_id = [spec.exec];
-    let mut watch = Watch::new(&client, spec.create);
+    let client = context.waiting_client().await?;
+    let mut watch = Watch::new(&client, spec.create).requiring_leader();
     while let Some(response) = watch.next().await? {
-        handle_response(&context.printer, &response, &exec_by_watch_id).await?;
+        handle_response(&context.printer, &response, &spec.exec).await?;
     }
-    Err(canceled_by_server())
+    Err(Failure::new(
+        ExitCode::Interrupted,
+        "watch is canceled by the server",
+    ))
 }
 
-fn canceled_by_server() -> Failure {
-    Failure::new(ExitCode::Interrupted, "watch is canceled by the server")
-}
+/// A response in the interactive mode, and the command of its watch.
+type Delivery = (Result<pb::WatchResponse, tonic::Status>, Arc<[OsString]>);
+
+/// Capacity of the queues between the interactive mode and its watches.
+const QUEUE_CAPACITY: usize = 16;
 
 /// Reads `watch …` and `progress` from stdin while events arrive.
-async fn run_interactive(
-    context: &Context,
-    mut stream: WatchStream,
-    environment_range: &[OsString],
-) -> Result<(), Failure> {
-    let mut exec_by_watch_id = Vec::new();
-    let mut pending_request = None;
+async fn run_interactive(context: &Context, environment_range: &[OsString]) -> Result<(), Failure> {
+    let client = context.waiting_client().await?;
+    let (sender, mut deliveries) = mpsc::channel::<Delivery>(QUEUE_CAPACITY);
+    let progress = broadcast::Sender::new(QUEUE_CAPACITY);
+    // As in etcdctl, the next line is read only after the previous line's watch has been created.
+    let mut is_creating = false;
     let mut lines = tokio::io::BufReader::new(tokio::io::stdin()).split(b'\n');
     loop {
         let line = tokio::select! {
-            response = stream.responses.recv() => {
-                let response = response.ok_or_else(canceled_by_server)??;
-                handle_response(&context.printer, &response, &exec_by_watch_id).await?;
+            Some((response, exec)) = deliveries.recv() => {
+                let response = response?;
+                is_creating &= !response.created && !response.canceled;
+                handle_response(&context.printer, &response, &exec).await?;
                 continue;
             }
-            permit = stream.requests.reserve(), if pending_request.is_some() => {
-                // A closed stream is reported by the branch above.
-                if let (Ok(permit), Some(request)) = (permit, pending_request.take()) {
-                    permit.send(pb::WatchRequest { request_union: Some(request) });
-                }
-                continue;
-            }
-            line = lines.next_segment(), if pending_request.is_none() => line,
+            line = lines.next_segment(), if !is_creating => line,
         };
 
         let Ok(Some(line)) = line else {
@@ -200,13 +155,39 @@ async fn run_interactive(
 
         match parse_input(&line, environment_range)? {
             WatchInput::Watch(spec) => {
-                exec_by_watch_id.push(spec.exec);
-                pending_request = Some(RequestUnion::CreateRequest(spec.create));
+                is_creating = true;
+                let watch = Watch::new(&client, spec.create).requiring_leader();
+                let exec = spec.exec.into();
+                tokio::spawn(deliver(watch, exec, progress.subscribe(), sender.clone()));
             }
-            WatchInput::Progress => {
-                pending_request = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
-            }
+            // Sending fails if there is no watch, and then there is no progress to report.
+            WatchInput::Progress => drop(progress.send(())),
             WatchInput::Invalid(error) => eprintln!("{error}"),
+        }
+    }
+}
+
+/// Runs one watch of the interactive mode, until it is canceled or fails.
+async fn deliver(
+    mut watch: Watch,
+    exec: Arc<[OsString]>,
+    mut progress: broadcast::Receiver<()>,
+    deliveries: mpsc::Sender<Delivery>,
+) {
+    loop {
+        let response = tokio::select! {
+            response = watch.next() => response.transpose(),
+            Ok(()) | Err(RecvError::Lagged(_)) = progress.recv() => {
+                watch.request_progress();
+                continue;
+            }
+        };
+        let Some(response) = response else {
+            return;
+        };
+        let has_failed = response.is_err();
+        if deliveries.send((response, exec.clone())).await.is_err() || has_failed {
+            return;
         }
     }
 }
@@ -241,7 +222,7 @@ fn parse_input(line: &[u8], environment_range: &[OsString]) -> Result<WatchInput
 async fn handle_response(
     printer: &Printer,
     response: &pb::WatchResponse,
-    exec_by_watch_id: &[Vec<OsString>],
+    exec: &[OsString],
 ) -> Result<(), Failure> {
     if response.created && !response.canceled {
         // Like etcdctl, do not print the `created` response.
@@ -261,11 +242,7 @@ async fn handle_response(
     }
     printer.watch(response)?;
 
-    // The server assigns watch IDs in request order, starting at 0.
-    let exec = usize::try_from(response.watch_id)
-        .ok()
-        .and_then(|position| exec_by_watch_id.get(position));
-    if let Some([program, arguments @ ..]) = exec.map(Vec::as_slice) {
+    if let [program, arguments @ ..] = exec {
         for event in &response.events {
             exec_for_event(program, arguments, response, event).await?;
         }

@@ -6,7 +6,7 @@ use metastore_proto::EncodedKeyValue;
 use metastore_proto::etcdserverpb as pb;
 
 use super::simple::{alarm_name, event_type};
-use super::{EndpointHealth, Printer, decode_pair, hex_id};
+use super::{EndpointHealth, Printer, decode_pair, hex_id, hex_lease_id};
 use crate::quote::quote;
 
 #[derive(Default)]
@@ -45,7 +45,7 @@ impl Lines {
 
     fn lease_id(&mut self, printer: &Printer, name: &str, id: i64) {
         if printer.hex {
-            self.field(name, format_args!("{id:016x}"))
+            self.field(name, hex_lease_id(id))
         } else {
             self.field(name, id)
         }

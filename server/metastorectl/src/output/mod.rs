@@ -3,7 +3,6 @@
 pub mod fields;
 pub mod json;
 pub mod simple;
-pub mod table;
 
 use std::fmt::Write as _;
 
@@ -54,6 +53,16 @@ pub struct EndpointHealth {
 /// Decodes a key-value pair.
 pub fn decode_pair(pair: &EncodedKeyValue) -> KeyValue {
     KeyValue::decode(pair.0.clone()).unwrap_or_default()
+}
+
+/// Formats a lease ID like Go's `%016x`, which gives a negative number a sign. Rust would print its
+/// two's complement, which no command accepts.
+pub fn hex_lease_id(id: i64) -> String {
+    if id < 0 {
+        format!("-{:015x}", id.unsigned_abs())
+    } else {
+        format!("{id:016x}")
+    }
 }
 
 /// Formats an ID like Go's `types.ID`.
@@ -184,8 +193,9 @@ impl Printer {
             &response.header.unwrap_or_default(),
             || {
                 format!(
-                    "lease {:016x} granted with TTL({}s)\n",
-                    response.id, response.ttl
+                    "lease {} granted with TTL({}s)\n",
+                    hex_lease_id(response.id),
+                    response.ttl
                 )
             },
             || fields::lease(self, response.header.as_ref(), response.id, response.ttl),
@@ -216,8 +226,9 @@ impl Printer {
             &response.header.unwrap_or_default(),
             || {
                 format!(
-                    "lease {:016x} keepalived with TTL({})\n",
-                    response.id, response.ttl
+                    "lease {} keepalived with TTL({})\n",
+                    hex_lease_id(response.id),
+                    response.ttl
                 )
             },
             || fields::lease(self, response.header.as_ref(), response.id, response.ttl),
@@ -264,7 +275,7 @@ impl Printer {
             || {
                 let mut text = format!("found {} leases\n", response.leases.len());
                 for lease in &response.leases {
-                    let _ = writeln!(text, "{:016x}", lease.id);
+                    let _ = writeln!(text, "{}", hex_lease_id(lease.id));
                 }
                 text
             },
@@ -313,7 +324,7 @@ impl Printer {
             }
             Format::Fields => write_stdout(fields().as_bytes()),
             Format::Json => print_line(json()),
-            Format::Table => table::print(header, rows),
+            Format::Table => print_line(metastore_cli::table(header, rows)),
             Format::Protobuf => match encoded {
                 Some(encoded) => write_stdout(&encoded),
                 None => return self.unsupported(),

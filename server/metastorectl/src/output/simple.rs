@@ -6,14 +6,16 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_proto::{EncodedKeyValue, human_bytes};
 use metastore_revision_model::prefix_end;
 
-use super::{Printer, decode_pair, hex_id};
+use super::{Printer, decode_pair, hex_id, hex_lease_id};
 
 const ROOT_ROLE: &str = "root";
 
 fn push_bytes(text: &mut Vec<u8>, bytes: &[u8], hex: bool) {
     if hex {
+        let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
+        text.reserve(4 * bytes.len());
         for byte in bytes {
-            text.extend(format!("\\x{byte:02x}").into_bytes());
+            text.extend_from_slice(&[b'\\', b'x', digit(byte >> 4), digit(byte & 0xf)]);
         }
     } else {
         text.extend_from_slice(bytes);
@@ -101,11 +103,13 @@ pub const fn event_type(number: i32) -> &'static str {
 /// Formats the result of `lease timetolive`.
 pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse, show_keys: bool) -> Vec<u8> {
     if response.granted_ttl == 0 && response.ttl == -1 {
-        return format!("lease {:016x} already expired\n", response.id).into_bytes();
+        return format!("lease {} already expired\n", hex_lease_id(response.id)).into_bytes();
     }
     let mut text = format!(
-        "lease {:016x} granted with TTL({}s), remaining({}s)",
-        response.id, response.granted_ttl, response.ttl
+        "lease {} granted with TTL({}s), remaining({}s)",
+        hex_lease_id(response.id),
+        response.granted_ttl,
+        response.ttl
     )
     .into_bytes();
     if show_keys {
