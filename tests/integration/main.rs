@@ -15,6 +15,7 @@ mod differential;
 mod formats;
 mod gateway;
 mod history;
+mod input;
 mod large_store;
 mod list_append;
 mod maintenance;
