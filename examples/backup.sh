@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# Backs up a running member on port 2379 (`make run`), verifies the backup, and restores it into a
-# new data directory. Leaves backup.db and restored.metastore in the current directory.
+# Backs up a running member, verifies the backup, and restores it into a new data directory. It
+# starts a member of its own, and leaves backup.db and restored.metastore in the current directory.
 set -euo pipefail
 
-export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}
+# shellcheck source=scratch-member.sh
+source "$(dirname "${BASH_SOURCE[0]}")/scratch-member.sh"
+metastorectl put greeting hello
 
 echo "== save: a consistent snapshot from one member"
 metastorectl snapshot save backup.db

@@ -13,6 +13,9 @@ metastorectl=${METASTORECTL:-metastorectl}
 port=${PORT:-12379}
 peer_port=$((port + 1))
 
+# These variables could lead the member or the client to a cluster that matters.
+unset "${!ETCD_@}" "${!ETCDCTL_@}" "${!METASTORE_@}"
+
 dir=$(mktemp -d)
 server=
 trap '[[ -z $server ]] || kill "$server"; wait; rm -rf "$dir"' EXIT

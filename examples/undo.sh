@@ -1,16 +1,19 @@
 #!/usr/bin/env bash
-# Restores deleted keys in a running member on port 2379 (`make run`), before and after a
-# compaction. It writes under example/, compacts the whole store, and leaves history/ and before.db
-# in the current directory.
+# Restores deleted keys in a running member, before and after a compaction. It starts a member of
+# its own, and leaves no files behind.
 set -euo pipefail
 
-export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}
+# shellcheck source=scratch-member.sh
+source "$(dirname "${BASH_SOURCE[0]}")/scratch-member.sh"
+cd "$dir"
+# `undo` saves the values that it replaces here.
+export XDG_STATE_HOME=$dir
+
 # put KEY VALUE: prints the revision of the write.
 put() { metastorectl put "$@" --write-out=fields | sed -n 's/^"Revision" : //p'; }
 
 echo "== archive the changes in a directory"
 metastore-history archive --to=history --interval=1s &
-trap 'kill $!' EXIT
 until metastore-history export --from=history before.db 2>/dev/null; do sleep 1; done
 
 echo "== before a compaction, undo needs no archive"

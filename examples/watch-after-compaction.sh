@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
 # Shows how a client recovers when the revision from which it wants to resume a watch has been
 # compacted: it lists the current keys, and starts a new watch just after the revision of that list.
-# Needs a member on port 2379 (`make run`).
+# It starts a member of its own.
 set -euo pipefail
 
-export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}
+# shellcheck source=scratch-member.sh
+source "$(dirname "${BASH_SOURCE[0]}")/scratch-member.sh"
 prefix=examples/compaction/
-dir=$(mktemp -d)
-trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$dir"' EXIT
 
 revision() { metastorectl get --prefix "$prefix" -w fields | sed -n 's/^"Revision" : //p'; }
 

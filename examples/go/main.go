@@ -59,12 +59,8 @@ func main() {
 	check(lock.Unlock(ctx))
 	check(session.Close())
 
-	fmt.Println("== after a compaction, list the keys again and resume the watch")
-	last, err := client.Put(ctx, colour, "red")
-	check(err)
-	_, err = client.Compact(ctx, last.Header.Revision)
-	check(err)
-	_, err = client.Put(ctx, colour, "white")
+	fmt.Println("== watch from the first revision, which may have been compacted")
+	_, err = client.Put(ctx, colour, "black")
 	check(err)
 	watchFrom(ctx, client, 1)
 }

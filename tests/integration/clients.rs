@@ -781,6 +781,12 @@ async fn the_examples_in_other_languages_run_as_written() {
         env!("CARGO_MANIFEST_DIR"),
         "/../examples/python/first_steps.py"
     );
+    // The examples watch from revision 1, and must recover from its compaction.
+    let client = member.client();
+    client.put("mine", "old").await.unwrap();
+    let revision = client.get("mine").await.unwrap().1;
+    crate::support::compact(&client, revision).await;
+
     let mut failures = String::new();
     for (binary, arguments) in [
         (tool("go-example"), &[][..]),
@@ -797,6 +803,7 @@ async fn the_examples_in_other_languages_run_as_written() {
         }
     }
     assert!(failures.is_empty(), "{failures}");
+    assert_eq!(client.hash_kv(0).await.unwrap().compact_revision, revision);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -45,17 +45,13 @@ async fn main() -> Result<(), Error> {
     client.unlock(lock.key()).await?;
     client.lease_revoke(lease).await?;
 
-    println!("== after a compaction, list the keys again and resume the watch");
-    let too_old = 1;
-    for value in ["red", "yellow"] {
-        client.put(colour.as_str(), value, None).await?;
-    }
-    let response = client.get(colour.as_str(), None).await?;
-    let revision = response.header().expect("missing header").revision();
-    client.compact(revision, None).await?;
-    let Some(compact_revision) = watch_from(&mut client, too_old).await? else {
-        panic!("revision {too_old} should have been compacted");
+    println!("== watch from the first revision, which may have been compacted");
+    client.put(colour.as_str(), "white", None).await?;
+    let Some(compact_revision) = watch_from(&mut client, 1).await? else {
+        return Ok(());
     };
+
+    // List the keys again, and resume from there.
     println!("compacted up to {compact_revision}");
     let options = GetOptions::new().with_prefix();
     let list = client.get(PREFIX, Some(options)).await?;

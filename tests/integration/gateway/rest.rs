@@ -468,8 +468,12 @@ async fn the_examples_run_as_written() {
         let tools = metastorectl().parent().unwrap().to_owned();
         let path = format!("{}:{}", tools.display(), std::env::var("PATH").unwrap());
 
-        // The examples that watch past revisions come after one that compacts the history. They
-        // exit with 0 even if their watch fails, so their output must show an event.
+        // Some examples watch past revisions, which must work in a compacted store. They exit with
+        // 0 even if their watch fails, so their output must show an event.
+        let client = member.client();
+        client.put("mine", "old").await.unwrap();
+        let revision = client.get("mine").await.unwrap().1;
+        crate::support::compact(&client, revision).await;
         for (name, expected_output) in [
             ("first-steps.sh", ""),
             ("lock.sh", ""),
@@ -497,6 +501,7 @@ async fn the_examples_run_as_written() {
                 "{name}: {stdout}\n{}",
                 String::from_utf8_lossy(&output.stderr)
             );
+            assert_eq!(client.hash_kv(0).await.unwrap().compact_revision, revision);
         }
     })
     .await;

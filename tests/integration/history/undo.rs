@@ -413,6 +413,10 @@ async fn the_example_works() {
             &run_command(&mut example).unwrap(),
             "example/colour\nblue\nexample/other\n1\nexample/size\n42\n",
         );
+
+        // The example leaves the reader's cluster and directory alone.
+        assert_eq!(setup.member.client().get("a").await.unwrap().1, 1);
+        assert!(!setup.directory.path().join("before.db").exists());
     })
     .await;
 }
