@@ -272,7 +272,7 @@ mod tests {
         };
         let mut changed = Vec::new();
         collect_invalidations(&request, &mut changed);
-        let keys: Vec<_> = changed.iter().map(|interval| &interval.key[..]).collect();
+        let keys: Vec<_> = changed.iter().map(|range| &range.start[..]).collect();
         assert_eq!(keys, [&b"a"[..], b"b"]);
     }
 }
