@@ -21,8 +21,11 @@ spec:
   enableServiceLinks: false
   securityContext:
     runAsNonRoot: true
+    {{- /* OpenShift assigns the IDs, and rejects any others. */}}
+    {{- if not (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
     runAsUser: 65532
     runAsGroup: 65532
+    {{- end }}
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: test
