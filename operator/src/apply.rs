@@ -80,6 +80,7 @@ impl Applier<'_> {
                 member_id,
             } => self.set_start_mode(name, start, *member_id).await,
             Action::Roll { name } => self.roll(name).await,
+            Action::Pin { name } => self.pin(name).await,
             Action::ForceNewCluster { name } => self.force_new_cluster(name).await,
             Action::Scale { name, replicas } => self.scale(name, *replicas).await,
             Action::Fence { name } => self.fence(name).await,

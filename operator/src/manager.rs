@@ -162,7 +162,7 @@ pub async fn make_context(
         backoff: Mutex::default(),
         uids: Mutex::default(),
         unmanaged_users: Mutex::default(),
-        nodes: Nodes::default(),
+        nodes: Nodes::new(!settings.namespaces.is_empty()),
         rollouts: Mutex::new(RolloutLimiter::new(settings.max_concurrent_rollouts)),
         long_calls: LongCalls::default(),
         alarm_polls: AlarmPolls::default(),

@@ -11,14 +11,26 @@ use parking_lot::Mutex;
 
 use crate::telemetry::Watch;
 
+/// The taints with which Karpenter and the Cluster Autoscaler mark a node that they are draining,
+/// instead of cordoning it.
+const DRAIN_TAINTS: [&str; 2] = ["karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler"];
+
 /// The node cache. Empty until the initial list completes.
-#[derive(Default)]
-pub struct Nodes(Mutex<Writer<Node>>);
+pub struct Nodes {
+    cache: Mutex<Writer<Node>>,
+    /// The operator has no ClusterRole, so the cache stays empty.
+    pub(crate) are_hidden: bool,
+}
 
 impl Nodes {
+    pub(crate) fn new(are_hidden: bool) -> Self {
+        let cache = Mutex::default();
+        Self { cache, are_hidden }
+    }
+
     /// Applies a watch event.
     pub fn apply(&self, event: &watcher::Event<Node>) {
-        self.0.lock().apply_watcher_event(event);
+        self.cache.lock().apply_watcher_event(event);
     }
 
     /// Keeps the cache up to date. Never returns.
@@ -52,14 +64,18 @@ impl Nodes {
     }
 
     pub(crate) fn observe(&self) -> Vec<NodeObservation> {
-        let nodes = self.0.lock().as_reader().state();
+        let nodes = self.cache.lock().as_reader().state();
         let observe = |node: &Node| {
             let spec = node.spec.clone().unwrap_or_default();
+            let taints = spec.taints.unwrap_or_default();
+            let is_draining = taints
+                .iter()
+                .any(|it| DRAIN_TAINTS.contains(&it.key.as_str()));
             NodeObservation {
                 name: node.name_any(),
                 labels: node.labels().clone(),
-                is_cordoned: spec.unschedulable == Some(true),
-                taints: spec.taints.unwrap_or_default(),
+                is_cordoned: spec.unschedulable == Some(true) || is_draining,
+                taints,
             }
         };
         nodes.iter().map(|node| observe(node)).collect()

@@ -7,6 +7,7 @@ mod dns;
 mod history;
 mod members;
 mod objects;
+mod revisions;
 mod secrets;
 mod tasks;
 mod volumes;
@@ -213,6 +214,7 @@ pub(crate) async fn observe(
         persisted: persisted.clone(),
         certificates,
         nodes,
+        are_nodes_hidden: context.nodes.are_hidden,
         orphan_claims,
         unlabelled_members: unlabelled_members.clone(),
         member_list: list,
@@ -287,10 +289,13 @@ async fn observe_members(
         maps: config_maps,
         ..
     } = children;
-    let mut members: Vec<_> = sets
-        .iter()
-        .map(|set| members::member(cluster, set, pods, claims, config_maps))
-        .collect();
+    let observe_member = |set: &StatefulSet| {
+        let mut member = members::member(cluster, set, pods, claims, config_maps);
+        let pod = pods.get(&names::pod(&member.name));
+        revisions::add_revisions(&mut member, set, pod, desired_template_hash);
+        member
+    };
+    let mut members: Vec<_> = sets.iter().map(observe_member).collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     members::add_waiting_reasons(client, children, &mut members).await;
 

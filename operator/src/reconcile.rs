@@ -402,12 +402,18 @@ pub(crate) async fn observe_cluster(
     let spec_context = children.spec_context();
     // A rollback does not affect `history`.
     let history_store = match &object.spec.history {
-        Some(history) => context
-            .backup_store(&name.0, &history.store_ref.name)
-            .await?
-            .ok(),
+        Some(history) => Some(
+            context
+                .backup_store(&name.0, &history.store_ref.name)
+                .await?,
+        ),
         None => None,
     };
+    let store_error = history_store
+        .as_ref()
+        .and_then(|it| it.as_ref().err())
+        .cloned();
+    let history_store = history_store.and_then(Result::ok);
 
     let mut effective = EffectiveSpec::new(&object.spec, &spec_context);
     let cluster = to_cluster(context, &effective, history_store.as_ref(), &name, &uid);
@@ -420,6 +426,7 @@ pub(crate) async fn observe_cluster(
         observed = observe(context, object, &cluster, &children, now).await?;
         observed.observation.rollback = Some(rollback);
     }
+    observed.observation.history.store_error = store_error;
     Ok((effective, observed))
 }
 
@@ -467,6 +474,7 @@ async fn report_action(
             | Action::ApplySharedObjects
             | Action::SignCertificates
             | Action::SetStartMode { .. }
+            | Action::Pin { .. }
             | Action::UpdateState(_)
             | Action::SetFinalizer { .. }
     ) || (matches!(action, Action::Promote { .. }) && error.is_some());

@@ -50,12 +50,24 @@ fn container_waiting_reason(container: &ContainerStatus) -> Option<WaitingReason
         .filter(|reason| *reason != "Error");
     let output = cause.or(terminated.and_then(|exit| exit.message.as_deref()));
     let output = output.filter(|text| !text.is_empty());
-    let message = output.or(waiting.message.as_deref()).map(|text| {
-        let excess = text.chars().count().saturating_sub(MAX_MESSAGE_CHARS);
-        let tail: String = text.chars().skip(excess).collect();
-        tail.trim().to_owned()
-    });
+    let message = output.or(waiting.message.as_deref()).map(last_lines);
     Some(WaitingReason::Container { reason, message })
+}
+
+/// Returns as many whole lines from the end of `output` as fit into a message. If even the last line
+/// does not fit, its middle is left out: a log line starts with what failed, and ends with why.
+fn last_lines(output: &str) -> String {
+    let mut tail = output.trim();
+    while tail.chars().count() > MAX_MESSAGE_CHARS {
+        let Some((_, rest)) = tail.split_once('\n') else {
+            let chars: Vec<char> = tail.chars().collect();
+            let start = &chars[..MAX_MESSAGE_CHARS / 2];
+            let end = &chars[chars.len() - MAX_MESSAGE_CHARS / 2..];
+            return start.iter().chain(&['…']).chain(end).collect();
+        };
+        tail = rest;
+    }
+    tail.to_owned()
 }
 
 /// Returns the latest warning Event for an object, such as a ResourceQuota rejecting a Job's Pods.
@@ -84,4 +96,19 @@ where
         .filter(|e| e.reason.as_deref() != Some("FailedScheduling"))
         .max_by_key(time)?;
     newest.note
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_never_starts_in_the_middle_of_a_line() {
+        let lines = format!("{}\nfirst\nsecond\n", "x".repeat(MAX_MESSAGE_CHARS));
+        assert_eq!(last_lines(&lines), "first\nsecond");
+
+        let long = last_lines(&format!("old\nfailed {} because", "é".repeat(1000)));
+        assert!(long.starts_with("failed ") && long.ends_with(" because"));
+        assert_eq!(long.chars().count(), MAX_MESSAGE_CHARS + 1);
+    }
 }

@@ -1,5 +1,7 @@
 //! Actions on a member's StatefulSet, ConfigMap and PVC.
 
+use std::collections::BTreeSet;
+
 use anyhow::anyhow;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, PersistentVolumeClaimSpec};
@@ -9,9 +11,11 @@ use metastore_operator_core::{
     MemberPhase, StartMode, force_new_cluster_hash, password_reset_hash,
 };
 use metastore_operator_resources::{
-    MemberStart, StringMap, annotate, claim, config_map, mount_root_password, set_template_hash,
-    stateful_set, storage_request, string_map,
+    MIN_NODES, MemberStart, StringMap, annotate, claim, config_map, mount_root_password,
+    require_three_nodes, set_template_hash, stateful_set, storage_request, string_map,
+    update_strategy,
 };
+use serde_json::json;
 
 use super::Applier;
 use crate::kubernetes::{apply, ignore_not_found, merge, merge_annotations, merge_metadata};
@@ -69,7 +73,8 @@ impl Applier<'_> {
         {
             apply(client, &claim(self.cluster, name)).await?;
         }
-        let set = stateful_set(self.cluster, name, phase.into(), 1, restore);
+        let mut set = stateful_set(self.cluster, name, phase.into(), 1, restore);
+        self.require_spread(&mut set, phase);
         apply(client, &set).await?;
         Ok(())
     }
@@ -156,8 +161,29 @@ impl Applier<'_> {
         }
 
         let replicas = member.desired_replicas;
-        let set = stateful_set(self.cluster, name, member.phase.into(), replicas, restore);
+        let mut set = stateful_set(self.cluster, name, member.phase.into(), replicas, restore);
+        self.require_spread(&mut set, member.phase);
         apply(client, &set).await?;
+        Ok(())
+    }
+
+    /// Applies `spread: Required` strictly, unless that could keep a member with data from starting
+    /// again.
+    fn require_spread(&self, set: &mut StatefulSet, phase: MemberPhase) {
+        let members = self.observed.observation.members.iter();
+        let nodes: BTreeSet<_> = members
+            .filter_map(|member| member.pod.as_ref()?.node.as_ref())
+            .collect();
+
+        let is_new = matches!(phase, MemberPhase::Bootstrapping | MemberPhase::Joining);
+        if is_new || i32::try_from(nodes.len()).is_ok_and(|count| count >= MIN_NODES) {
+            require_three_nodes(self.cluster, set);
+        }
+    }
+
+    pub(crate) async fn pin(&self, name: &str) -> anyhow::Result<()> {
+        let patch = json!({"spec": {"updateStrategy": update_strategy(true)}});
+        merge(&self.api::<StatefulSet>(), name, &patch).await?;
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::{Client, ResourceExt};
 use metastore_operator_api::names;
 use metastore_operator_core::{
-    MemberObservation, MemberPhase, PodObservation, Probe, StorageState,
+    MemberObservation, MemberPhase, PodObservation, Probe, StorageState, WaitingReason,
 };
 use metastore_operator_resources::{
     CONFIG_FILE, Cluster, MemberStart, SeedRestore, config_file, initial_cluster_for_new_member,
@@ -65,6 +65,7 @@ pub(crate) fn member(
                     .any(|owner| owner.uid == cluster.uid)),
         initial_cluster_for_new_member,
         has_config_drift: false,
+        needs_pinning: false,
         lacks_tls: serves_tls(&name, config_maps) == Some(false),
         pod_error: None,
         unresolved_host: None,
@@ -139,6 +140,18 @@ pub(crate) async fn add_waiting_reasons(
         let mut sets = children.sets.iter();
         if let (Some(observed), Some(pod)) = (&mut member.pod, pod) {
             observed.waiting_reason = detailed_waiting_reason(client, pod).await;
+
+            // The scheduler reports only that the PVC is unbound.
+            if let Some(WaitingReason::Unscheduled(message)) = &mut observed.waiting_reason
+                && member
+                    .claim
+                    .as_ref()
+                    .is_some_and(|it| it.capacity_bytes == 0)
+                && let Some(claim) = children.claims.get(&names::claim(&member.name))
+                && let Some(warning) = last_warning(client, claim).await
+            {
+                *message = format!("its PVC cannot be provisioned: {warning}");
+            }
         } else if member.desired_replicas != 0
             && let Some(set) = sets.find(|set| set.name_any() == member.name)
         {

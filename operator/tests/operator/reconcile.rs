@@ -30,6 +30,7 @@ mod access;
 mod backups;
 mod cached_pass;
 mod faults;
+mod habits;
 mod history;
 mod isolation;
 mod jobs;
@@ -39,6 +40,7 @@ mod migration;
 mod nodes;
 mod plugin;
 mod settings;
+mod stateful_sets;
 mod user_errors;
 mod users;
 mod warnings;
@@ -61,6 +63,8 @@ struct World {
     /// The running members, keyed by Pod name.
     running: BTreeMap<String, RunningMember>,
     addresses: Addresses,
+    /// The Pod templates that the StatefulSets have had, by revision.
+    revisions: BTreeMap<String, Value>,
     /// Pods that are not members.
     other_pods: Vec<Value>,
     /// A mutating webhook: the path of an object, and the fields to merge into it.
@@ -406,45 +410,6 @@ impl World {
             }
             claim.is_some_and(|claim| claim["status"]["phase"] != "Lost")
         });
-    }
-
-    /// Creates a Pod for each StatefulSet with a replica, and recreates it when the template
-    /// changes.
-    fn sync_pods(&mut self) {
-        let hash = |object: &Value| {
-            object["metadata"]["annotations"][names::TEMPLATE_HASH_ANNOTATION].clone()
-        };
-        let desired: BTreeMap<_, _> = self
-            .all("statefulsets")
-            .filter(|(_, set)| set["spec"]["replicas"] == 1)
-            .map(|(name, set)| (names::pod(name), set["spec"]["template"].clone()))
-            .collect();
-
-        let pods: Vec<_> = self
-            .all("pods")
-            .map(|(name, pod)| (name.to_owned(), hash(pod)))
-            .collect();
-        for (name, old_hash) in pods {
-            if desired
-                .get(&name)
-                .is_none_or(|template| hash(template) != old_hash)
-            {
-                self.objects.remove(&format!("pods/{name}"));
-                self.running.remove(&name);
-            }
-        }
-
-        for (name, template) in desired {
-            let metadata = json!({
-                "name": name,
-                "labels": template["metadata"]["labels"],
-                "annotations": template["metadata"]["annotations"],
-            });
-            let mut spec = template["spec"].clone();
-            spec["nodeName"] = json!(format!("node-of-{name}"));
-            let pod = json!({"metadata": metadata, "spec": spec, "status": {}});
-            self.objects.entry(format!("pods/{name}")).or_insert(pod);
-        }
     }
 
     /// Simulates PVC protection: a deleted PVC remains while a Pod uses it.

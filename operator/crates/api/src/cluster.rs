@@ -872,7 +872,8 @@ pub enum ServiceType {
 #[serde(default, rename_all = "camelCase")]
 pub struct PdbSpec {
     /// Whether to create a PodDisruptionBudget, which protects the quorum during drains. A
-    /// single-member cluster gets a PDB only if its volume is local to a node.
+    /// single-member cluster gets a PDB only if its volume is local to a node, or if the operator
+    /// cannot tell, because it watches only some namespaces.
     pub enabled: bool,
 }
 

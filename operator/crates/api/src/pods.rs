@@ -120,8 +120,8 @@ pub enum Spread {
     /// Spread where possible.
     #[default]
     Preferred,
-    /// A member stays pending unless it gets its own failure domain. Nodes missing a topology key
-    /// are not used.
+    /// Members are spread evenly, and stay pending rather than share a node while there are fewer
+    /// than three nodes. Nodes missing a topology key are not used.
     Required,
 }
 

@@ -71,6 +71,12 @@ pub enum Action {
         /// Member name.
         name: String,
     },
+    /// Keep a member's Pod at its revision until the next `Roll`, even if someone edits its
+    /// StatefulSet.
+    Pin {
+        /// Member name.
+        name: String,
+    },
     /// Restart a member as a single-member cluster.
     ForceNewCluster {
         /// Member name.
@@ -248,6 +254,7 @@ impl Action {
         matches!(
             self,
             Self::ApplySharedObjects
+                | Self::Pin { .. }
                 | Self::ExpandVolume { .. }
                 | Self::VerifyHistory
                 | Self::CompactForSpace { .. }
@@ -304,6 +311,7 @@ impl Action {
             | Self::SignCertificates
             | Self::CreateMember { .. }
             | Self::SetStartMode { .. }
+            | Self::Pin { .. }
             | Self::Scale { .. }
             | Self::ExpandVolume { .. }
             | Self::AddLearner { .. }

@@ -58,6 +58,7 @@ const RULES: &[(Scope, Rule)] = &[
     // Must not wait for the members, which stay unready until this task has run.
     (Scope::Jobs, tasks::run_urgent_migration_task),
     (Scope::Members, start::prevent_rejoin),
+    (Scope::Objects, rollout::pin_member),
     (Scope::Members, start::fix_config_drift),
     (Scope::Members, lifecycle::scale_members),
     (Scope::Members, recovery::recreate_stateful_set),
@@ -116,7 +117,12 @@ pub fn decide(spec: &ClusterSpec, observed: &Observation, now: Timestamp) -> Dec
             holds.push(step);
             return None;
         }
-        Some(step)
+        // The restart of a failed member belongs to the operation that is waiting for it. As an
+        // operation of its own, each attempt would restart the progress deadline.
+        Some(match scope {
+            Scope::FailedMembers => step.continuing(&holds),
+            _ => step,
+        })
     });
 
     let in_backoff = holds.iter().any(Step::in_backoff);

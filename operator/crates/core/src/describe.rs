@@ -26,6 +26,9 @@ impl Display for Action {
                 f,
                 "restart {name} with the current Pod template and configuration"
             ),
+            Self::Pin { name } => {
+                write!(f, "keep edits of the StatefulSet {name} from restarting it")
+            }
             Self::ForceNewCluster { name } => write!(f, "restart {name} as the only member"),
             Self::Scale { name, replicas: 0 } => write!(f, "stop {name}"),
             Self::Scale { name, .. } => write!(f, "start {name}"),

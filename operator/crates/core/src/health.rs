@@ -296,8 +296,13 @@ impl Assessor<'_> {
     fn needs_template(&self, member: &MemberObservation) -> bool {
         // A learner is never ready, and one missed probe does not show that it is down.
         let is_learner = list_entry_of(self.observed, member).is_some_and(|it| it.is_learner);
-        let is_down =
-            |pod: &PodObservation| !pod.is_ready && (!is_learner || pod.waiting_reason.is_some());
+        let has_long_been_silent = || {
+            let since = self.running_since(member);
+            since.is_some_and(|at| has_elapsed(self.now, at, self.timeouts.restart))
+        };
+        let is_down = |pod: &PodObservation| {
+            !pod.is_ready && (!is_learner || pod.waiting_reason.is_some() || has_long_been_silent())
+        };
 
         is_outdated(self.observed, member)
             && member.desired_replicas != 0
@@ -335,8 +340,11 @@ impl Assessor<'_> {
 
     fn is_stuck(&self, member: &MemberObservation) -> bool {
         let states = [MemberState::Starting, MemberState::Unhealthy];
-        entered_state_at(self.observed, &member.name, &states)
-            .is_some_and(|since| has_elapsed(self.now, since, self.catch_up_timeout(member)))
+        // A new template may fix the problem, and no member can catch up during an outage.
+        entered_state_at(self.observed, &member.name, &states).is_some_and(|since| {
+            let since = member.template_applied_at.map_or(since, |at| at.max(since));
+            self.has_elapsed_since_outage(since, self.catch_up_timeout(member))
+        })
     }
 
     /// Returns how long the member may take to catch up. Only a running member can be receiving a

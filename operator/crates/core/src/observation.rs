@@ -95,6 +95,8 @@ pub struct Observation {
     /// The Kubernetes nodes. Empty if the operator lacks permission to read them, or has not read
     /// them yet.
     pub nodes: Vec<NodeObservation>,
+    /// The operator watches only some namespaces, and so has no permission to read nodes and PVs.
+    pub are_nodes_hidden: bool,
     /// Namespace of a second operator installation that is trying to manage the cluster, if any.
     pub duplicate_operator: Option<String>,
     /// Restarts caused by an operator upgrade must wait, because other clusters are being rolled.
@@ -393,6 +395,9 @@ pub struct MemberObservation {
     pub initial_cluster_for_new_member: Vec<(String, String)>,
     /// The member's ConfigMap is missing or was modified externally.
     pub has_config_drift: bool,
+    /// Its StatefulSet has finished its rollout, but would still restart the Pod at once if someone
+    /// edited the template.
+    pub needs_pinning: bool,
     /// The member is configured without client TLS.
     pub lacks_tls: bool,
     /// When the member was last defragmented.
@@ -584,7 +589,7 @@ pub struct NodeObservation {
     pub name: String,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// It is marked as unschedulable.
+    /// It is marked as unschedulable, or an autoscaler is removing it.
     pub is_cordoned: bool,
     /// Its taints. Kubernetes also taints a node that is not ready.
     pub taints: Vec<Taint>,
@@ -652,6 +657,8 @@ pub struct BackupsObservation {
 pub struct HistoryObservation {
     /// The name of the archive's MetaStoreBackupStore, if that does not exist.
     pub missing_store: Option<String>,
+    /// Why that store cannot be used, if known.
+    pub store_error: Option<BackupUnavailable>,
     /// The Pods' status reports.
     pub reports: Vec<HistoryReport>,
     /// Why a Pod is missing or not responding. Empty if all of them respond.
@@ -660,6 +667,14 @@ pub struct HistoryObservation {
     pub secrets_hash: String,
     /// The test restore Job.
     pub test_restore: JobState,
+}
+
+impl HistoryObservation {
+    /// Returns why the archive's MetaStoreBackupStore cannot be used, if it cannot.
+    pub(crate) fn store_problem(&self) -> Option<String> {
+        let not_found = BackupUnavailable::StoreNotFound(self.missing_store.clone()?);
+        Some(self.store_error.as_ref().unwrap_or(&not_found).to_string())
+    }
 }
 
 /// The response of `metastore-history archive` to `GET /status`.

@@ -207,7 +207,15 @@ fn version_change_error(spec: &ClusterSpec, observed: &Observation) -> Option<St
     // Members report the etcd API version, so the MetaStore version comes from the image tags.
     let tags = observed.members.iter();
     let tags = tags.filter_map(|member| member.pod.as_ref()?.image_tag.as_deref());
-    let running = tags.filter_map(Version::parse).min()?;
+    // A hibernated or recreated cluster has no Pods, but its data is still of the last version.
+    let last_version = || {
+        let good = good_spec(persisted?).filter(|it| it.image.digest.is_empty())?;
+        Version::parse(&good.version?)
+    };
+    let running = tags
+        .filter_map(Version::parse)
+        .min()
+        .or_else(last_version)?;
     let desired = spec.version.as_deref().and_then(Version::parse)?;
     if is_version_change_allowed(running, desired, spec.upgrade.allow_downgrade) {
         return None;

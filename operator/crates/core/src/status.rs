@@ -495,10 +495,10 @@ fn accepted(context: &Context<'_>) -> ConditionDraft {
 
 /// Returns why a part of the spec is not in effect, while the operator still applies the rest.
 fn unapplied_setting(observed: &Observation) -> Option<(&'static str, String)> {
-    let missing_store = observed.history.missing_store.as_ref().map(|name| {
+    let missing_store = (observed.history.store_problem()).map(|problem| {
         (
             reasons::STORE_NOT_FOUND,
-            format!("history.storeRef: there is no MetaStoreBackupStore {name}"),
+            format!("history.storeRef: {problem}"),
         )
     });
     let duplicate_operator = observed.duplicate_operator.as_ref().map(|namespace| {

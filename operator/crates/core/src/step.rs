@@ -221,6 +221,17 @@ impl Step {
         self
     }
 
+    /// Marks the step as part of the first operation that one of these steps belongs to, if any.
+    pub(crate) fn continuing(mut self, steps: &[Self]) -> Self {
+        let mut operations = steps.iter().filter_map(|step| match step {
+            Self::Act { why, .. } | Self::Hold { why, .. } => why.operation.clone(),
+        });
+        if let Some(operation) = operations.next() {
+            self.why_mut().operation = Some(operation);
+        }
+        self
+    }
+
     /// Marks the cluster as degraded for a reason that the member states do not show.
     pub(crate) fn degraded(mut self, reason: &'static str) -> Self {
         self.why_mut().degraded = Some(reason);

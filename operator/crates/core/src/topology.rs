@@ -179,7 +179,7 @@ impl Observation {
     ///
     /// In a single-member cluster, a budget blocks all evictions. That is only useful for a local
     /// volume, which would be lost with its node: the drain then waits until the member has
-    /// been replaced.
+    /// been replaced. If the operator cannot tell whether the volume is local, it protects the data.
     pub fn min_available(&self, spec: &ClusterSpec) -> Option<i32> {
         let voters = self
             .member_list
@@ -190,15 +190,35 @@ impl Observation {
                     .sum()
             });
         let voters = voters.max(spec.replicas);
-        let is_local = |member| is_volume_local(self, member);
+        let is_local = |member| self.are_nodes_hidden || is_volume_local(self, member);
         (spec.pdb.enabled && (voters > 1 || self.members.iter().any(is_local)))
             .then_some(voters / 2 + 1)
     }
 }
 
-/// Whether only one of several nodes can mount the member's volume.
+/// Whether only one of several nodes can mount the member's volume, and no new node could.
 fn is_volume_local(observed: &Observation, member: &MemberObservation) -> bool {
-    observed.nodes.len() > 1 && volume_nodes(observed, member).is_some_and(|nodes| nodes.len() == 1)
+    let affinity = member
+        .claim
+        .as_ref()
+        .and_then(|it| it.node_affinity.as_ref());
+    let mut terms = affinity.into_iter().flat_map(|it| &it.node_selector_terms);
+
+    observed.nodes.len() > 1
+        && volume_nodes(observed, member).is_some_and(|nodes| nodes.len() == 1)
+        && !terms.any(selects_whole_zones)
+}
+
+/// Whether the term matches every node of a zone or region. CSI drivers have their own labels for
+/// those, such as `topology.ebs.csi.aws.com/zone`.
+fn selects_whole_zones(term: &NodeSelectorTerm) -> bool {
+    let is_zonal = |requirement: &NodeSelectorRequirement| {
+        requirement.key.ends_with("/zone") || requirement.key.ends_with("/region")
+    };
+    let fields = term.match_fields.iter().flatten();
+    fields
+        .chain(term.match_expressions.iter().flatten())
+        .all(is_zonal)
 }
 
 /// Returns the nodes that can mount the member's volume, or `None` if the volume has no node

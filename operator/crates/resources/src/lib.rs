@@ -33,8 +33,9 @@ pub use context::{Capabilities, Cluster, PlatformSettings};
 pub use history::{history_objects, history_secrets, history_test_restore};
 pub use jobs::{JobBuilder, JobOwner};
 pub use member::{
-    SeedRestore, claim, claim_metadata_patch, config_map, member_template, mount_root_password,
-    set_template_hash, stateful_set, template_hash,
+    MIN_NODES, SeedRestore, claim, claim_metadata_patch, config_map, member_template,
+    mount_root_password, require_three_nodes, set_template_hash, stateful_set, template_hash,
+    update_strategy,
 };
 pub use monitoring::has_pod_monitor;
 pub use parts::{StringMap, annotate, storage_request, string_map, to_json};

@@ -1,7 +1,9 @@
 //! A member's StatefulSet, PVC and ConfigMap.
 
 use k8s_openapi::DeepMerge;
-use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetUpdateStrategy};
+use k8s_openapi::api::apps::v1::{
+    RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetSpec, StatefulSetUpdateStrategy,
+};
 use k8s_openapi::api::core::v1::{
     Affinity, ConfigMap, ConfigMapVolumeSource, Container, HTTPGetAction, PersistentVolumeClaim,
     PodAffinityTerm, PodSpec, PodTemplateSpec, Probe, TopologySpreadConstraint, Volume,
@@ -27,6 +29,9 @@ use crate::pod::{PodAccess, container_security, pod_metadata, pod_security, pull
 
 /// Time for a leadership transfer and a clean shutdown. The server normally exits much sooner.
 const TERMINATION_GRACE_SECONDS: i64 = 60;
+
+/// On fewer nodes, one of them hosts a quorum.
+pub const MIN_NODES: i32 = 3;
 
 /// The largest affinity weight that Kubernetes accepts.
 const MAX_AFFINITY_WEIGHT: i32 = 100;
@@ -98,10 +103,7 @@ pub fn stateful_set(
         // With OrderedReady, a Pod that never becomes ready would block the rollout of a corrected
         // template.
         pod_management_policy: Some("Parallel".into()),
-        update_strategy: Some(StatefulSetUpdateStrategy {
-            type_: Some("RollingUpdate".into()),
-            rolling_update: None,
-        }),
+        update_strategy: Some(update_strategy(false)),
         revision_history_limit: Some(2),
         selector: label_selector(selector),
         template,
@@ -115,6 +117,42 @@ pub fn stateful_set(
     };
     set_template_hash(&mut set, &hash);
     set
+}
+
+/// Returns the update strategy of a member's StatefulSet. While it is *pinned*, Kubernetes keeps the
+/// Pod at its current revision, whatever happens to the template.
+///
+/// Each member has its own StatefulSet, so `kubectl rollout restart` or `kubectl set image` would
+/// otherwise stop all members at once. The operator unpins only the member that it restarts.
+pub fn update_strategy(is_pinned: bool) -> StatefulSetUpdateStrategy {
+    StatefulSetUpdateStrategy {
+        type_: Some("RollingUpdate".into()),
+        rolling_update: Some(RollingUpdateStatefulSetStrategy {
+            partition: Some(i32::from(is_pinned)),
+            max_unavailable: None,
+        }),
+    }
+}
+
+/// With `spread: Required`, keeps a member pending instead of letting it share a node while there
+/// are fewer than three nodes. `maxSkew` alone compares only the nodes that exist.
+///
+/// This is not part of the member template, because it depends on the number of members, and
+/// scaling must restart none of them.
+pub fn require_three_nodes(cluster: &Cluster<'_>, set: &mut StatefulSet) {
+    if cluster.spec.pods.spread != Spread::Required || cluster.spec.replicas < MIN_NODES {
+        return;
+    }
+
+    let pod = set.spec.as_mut().and_then(|it| it.template.spec.as_mut());
+    let constraints = pod.and_then(|pod| pod.topology_spread_constraints.as_mut());
+    for constraint in constraints.into_iter().flatten() {
+        if constraint.topology_key == "kubernetes.io/hostname"
+            && constraint.when_unsatisfiable == "DoNotSchedule"
+        {
+            constraint.min_domains.get_or_insert(MIN_NODES);
+        }
+    }
 }
 
 /// Sets the template hash of a StatefulSet and of its Pod.

@@ -86,11 +86,21 @@ step "the plugin serves the web UI" serves_web_ui
 step_under_load core-clients "scaling from three to five" scale example 5
 step_under_load core-clients "scaling down to three" scale example 3
 
+has_restarted_one_member() {
+    kubectl get pods -l metastore.io/cluster=example,metastore.io/member -o json | jq -e '
+        [.items[] | select(.metadata.deletionTimestamp == null)] |
+        group_by(.metadata.annotations["kubectl.kubernetes.io/restartedAt"] != null) |
+        length == 2 and (.[0] | all(.status.containerStatuses[0].ready))'
+}
 # The new quota is small, so that a later step can exceed it.
 restart_with_quota() {
     local member
     local -A before
     for member in $(members example); do before[$member]=$(incarnation "$member-0"); done
+
+    # This addresses the StatefulSets of all members at once, but must restart them one by one.
+    kubectl rollout restart statefulset -l metastore.io/cluster=example
+    eventually "one member has restarted, while the others serve" has_restarted_one_member
 
     patch_cluster example 3 '{"spec":{"config":{"quota":"32Mi"}}}'
     for member in "${!before[@]}"; do output_is_not "${before[$member]}" incarnation "$member-0"; done

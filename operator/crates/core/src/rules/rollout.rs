@@ -23,6 +23,23 @@ use crate::step::{Context, Scope, Step};
 pub(crate) const ROLLOUT_DEFERRED_MESSAGE: &str =
     "the upgraded operator is restarting other clusters first";
 
+/// Pins a member once its restart is complete, so that only the operator restarts it again.
+pub(crate) fn pin_member(context: &Context<'_>) -> Option<Step> {
+    let mut members = context.observed.members.iter();
+    let name = &members.find(|it| it.needs_pinning && !it.is_deleting)?.name;
+
+    let action = Action::Pin { name: name.clone() };
+    let step = Step::act(action, format!("pinning {name} to its Pod template"));
+
+    // The next member may already be restarting, which only the status remembers.
+    let operation = context.observed.previous_status.operation.as_ref();
+    let rollout = operation.filter(|it| it.operation == reasons::ROLLING_UPDATE);
+    Some(match rollout.and_then(|it| it.member.as_ref()) {
+        Some(member) => step.member_operation(reasons::ROLLING_UPDATE, member),
+        None => step,
+    })
+}
+
 /// Gives the desired template to a member that is down.
 pub(crate) fn update_failed_member(context: &Context<'_>) -> Option<Step> {
     if !has_certificates(context.observed) {

@@ -365,3 +365,21 @@ fn recreated_mirror_does_not_serve_its_predecessors_data() {
     let why = assert_waits(&spec, &observed).why;
     assert!(why.contains("instead of the source's"), "{why}");
 }
+
+#[test]
+fn version_is_checked_while_the_cluster_has_no_pods() {
+    let (mut spec, mut observed) = healthy_cluster(3);
+    spec.version = Some("1.4.2".into());
+    observed.persisted.as_mut().unwrap().good_spec = serde_json::to_string(&spec).ok();
+    observed.members.clear();
+
+    for (version, reason) in [
+        ("1.5.0", "AsExpected"),
+        ("1.3.0", "UnsupportedVersionChange"),
+        ("1.6.0", "UnsupportedVersionChange"),
+    ] {
+        spec.version = Some(version.into());
+        let decision = decide(&spec, &observed, now());
+        assert_eq!(condition_of(&decision, "Accepted").1, reason, "{version}");
+    }
+}

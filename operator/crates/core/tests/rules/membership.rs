@@ -263,3 +263,36 @@ fn the_leader_is_not_removed_while_its_followers_cannot_reach_each_other() {
         Action::MoveLeader { from: 1, .. }
     ));
 }
+
+#[test]
+fn timeout_of_a_learner_restarts_with_a_new_template_and_after_an_outage() {
+    let (spec, mut stuck) = with_new_member(true, None);
+    set_state_for(&mut stuck, "m4", MemberState::Starting, 3700);
+    let action = next_action(&spec, &stuck);
+    assert!(matches!(action, Action::RemoveMember { .. }), "{action:?}");
+
+    let mut new_template = stuck.clone();
+    new_template.members[3].template_applied_at = Some(ago(60));
+    assert_waits(&spec, &new_template);
+
+    let (_, healthy) = healthy_cluster(3);
+    let just_recovered = decide(&spec, &healthy, ago(60)).status;
+    stuck.previous_status.conditions = just_recovered.conditions;
+    assert_waits(&spec, &stuck);
+}
+
+#[test]
+fn silent_learner_gets_a_corrected_template_within_its_operation() {
+    let (spec, mut observed) = with_new_member(true, None);
+    set_template_hash(&mut observed.members[3], "wrong");
+    observed.members[3].pod.as_mut().unwrap().running_since = Some(ago(10));
+    let waiting = assert_waits(&spec, &observed).status.operation.unwrap();
+
+    observed.members[3].pod.as_mut().unwrap().running_since = Some(ago(130));
+    let decision = decide(&spec, &observed, now());
+    assert_eq!(decision.action, Action::Roll { name: "m4".into() });
+    assert_eq!(
+        decision.status.operation.unwrap().operation,
+        waiting.operation
+    );
+}

@@ -386,3 +386,27 @@ fn new_member_whose_volume_is_stranded_is_replaced_after_the_unhealthy_timeout()
         }
     }
 }
+
+#[test]
+fn a_zonal_disk_is_not_local_even_if_its_zone_has_one_node() {
+    let (_, nodes) = cluster_on_nodes(&["a", "b", "c"], [0, 1, 2]);
+    let (spec, mut observed) = healthy_cluster(1);
+    observed.nodes = nodes.nodes;
+
+    let zone = json!({"key": "topology.kubernetes.io/zone", "operator": "In", "values": ["a"]});
+    let host = json!({"key": HOSTNAME, "operator": "In", "values": ["n0"]});
+    for (expressions, min_available) in [(json!([zone]), None), (json!([zone, host]), Some(1))] {
+        let affinity = json!({"nodeSelectorTerms": [{"matchExpressions": expressions}]});
+        observed.members[0].claim.as_mut().unwrap().node_affinity = from_value(affinity).unwrap();
+        assert_eq!(observed.min_available(&spec), min_available);
+    }
+}
+
+#[test]
+fn a_single_member_has_a_budget_if_its_volume_may_be_local() {
+    let (spec, mut observed) = healthy_cluster(1);
+    assert_eq!(observed.min_available(&spec), None);
+
+    observed.are_nodes_hidden = true;
+    assert_eq!(observed.min_available(&spec), Some(1));
+}
