@@ -222,8 +222,8 @@ impl Applier<'_> {
     }
 
     async fn sign_certificates(&self) -> anyhow::Result<()> {
-        let due = &self.observed.observation.certificates.due;
-        certificates::write(&self.context.client, self.cluster, due, self.now).await
+        let observed = &self.observed.observation.certificates;
+        certificates::write(&self.context.client, self.cluster, observed, self.now).await
     }
 
     async fn apply_shared_objects(&self) -> anyhow::Result<()> {

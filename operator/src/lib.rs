@@ -51,8 +51,7 @@ pub mod testing {
     };
     pub use crate::backups::{reconcile_backup_once, reconcile_task_once};
     pub use crate::certificates::{
-        CertificateAuthority, LeafCertificate, RotationStep, new_ca, renew_before, secret_object,
-        sign,
+        LeafCertificate, ca_patch, issuer_of, new_ca, read_ca, secret_object, sign,
     };
     pub use crate::context::Context;
     pub use crate::controller::{ErrorStreaks, contain};

@@ -15,8 +15,8 @@ use tokio::sync::OnceCell;
 use super::rejection;
 use crate::apply::PASSWORD_LENGTH;
 use crate::certificates::{
-    CERT_MANAGER_ANNOTATION, CertificateAuthority, IssuedCertificate, issue_for_user,
-    secret_object, verify_client,
+    CERT_MANAGER_ANNOTATION, IssuedCertificate, issue_for_user, read_ca, secret_object,
+    verify_client,
 };
 use crate::context::Context;
 use crate::events::publish;
@@ -235,7 +235,7 @@ impl<'a> UserSecrets<'a> {
 
         let ca_name = names::ca_secret(self.cluster.name);
         let ca = self.ca.get_or_try_init(|| self.api.get_opt(&ca_name));
-        let ca = ca.await?.as_ref().map(CertificateAuthority::read);
+        let ca = ca.await?.as_ref().map(read_ca);
         let ca = ca.transpose()?;
         let secret = existing.as_ref();
         let issued = issue_for_user(

@@ -1,14 +1,14 @@
-//! Tests the operator's built-in CA.
+//! Tests the operator's built-in CA with real certificates. The core's tests cover its decisions.
 
 use std::time::Duration;
 
-use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use metastore_operator::testing::{
-    CertificateAuthority, LeafCertificate, RotationStep, new_ca, renew_before, secret_object, sign,
+    LeafCertificate, ca_patch, issuer_of, new_ca, read_ca, secret_object, sign,
 };
-use metastore_operator_api::{CertManagerIssuer, ClusterSpec, OperatorCa, TlsIssuer};
+use metastore_operator_api::{ClusterSpec, OperatorCa, TlsIssuer};
+use metastore_operator_core::{CertificateAuthority, RotationStep};
 use metastore_operator_resources::{Cluster, PlatformSettings};
 
 fn with_cluster(rotation: i64, body: impl FnOnce(&Cluster<'_>)) {
@@ -39,28 +39,8 @@ fn with_cluster(rotation: i64, body: impl FnOnce(&Cluster<'_>)) {
     });
 }
 
-#[test]
-fn new_certificate_is_not_immediately_due_for_renewal() {
-    with_cluster(0, |cluster| {
-        let mut spec = cluster.spec.clone();
-        spec.tls.duration = "24h".into();
-        spec.tls.renew_before = "24h".into();
-        let cluster = Cluster {
-            spec: &spec,
-            ..cluster.clone()
-        };
-        assert_eq!(renew_before(&cluster), Duration::from_secs(16 * 3600));
-    });
-}
-
 fn test_ca(cluster: &Cluster<'_>) -> CertificateAuthority {
-    CertificateAuthority {
-        current: new_ca(cluster).unwrap(),
-        next: None,
-        previous: None,
-        rotation: 0,
-        last_step_at: None,
-    }
+    CertificateAuthority::new(new_ca(cluster).unwrap(), None, &cluster.spec.tls)
 }
 
 fn leaf(names: &[&str]) -> LeafCertificate {
@@ -74,7 +54,7 @@ fn leaf(names: &[&str]) -> LeafCertificate {
 }
 
 fn leaf_secret(ca: &CertificateAuthority) -> Secret {
-    let issuer = ca.issuer().unwrap();
+    let issuer = issuer_of(ca).unwrap();
     let (certificate, key) = sign(&leaf(&["c.n.svc"]), &issuer, Duration::from_secs(3600)).unwrap();
     let entries = [
         ("tls.crt", certificate),
@@ -89,7 +69,7 @@ fn leaf_secret(ca: &CertificateAuthority) -> Secret {
 fn the_ca_and_its_certificates_have_p256_keys() {
     with_cluster(0, |cluster| {
         let ca = test_ca(cluster);
-        let issuer = ca.issuer().unwrap();
+        let issuer = issuer_of(&ca).unwrap();
         let (_, leaf_key) = sign(&leaf(&["c.n.svc"]), &issuer, Duration::from_secs(60)).unwrap();
         let (_, ca_key) = &ca.current;
 
@@ -162,216 +142,76 @@ fn not_yet_valid_certificates_are_reissued() {
     with_cluster(0, |cluster| {
         let ca = test_ca(cluster);
         let secret = leaf_secret(&ca);
-        for (hours, needs_issuing, step) in
-            [(23, false, None), (25, true, Some(RotationStep::TrustNew))]
-        {
+        for (hours, needs_issuing) in [(23, false), (25, true)] {
             let now = hours_ago(hours);
             let leaf = leaf(&["c.n.svc"]);
             assert_eq!(
                 leaf.needs_issuing(Some(&secret), Some(&ca), now, now),
                 needs_issuing
             );
-            assert_eq!(ca.next_step(cluster, now), step);
         }
     });
 }
 
-#[test]
-fn rotation_requested_during_a_rotation_runs_afterwards() {
-    with_cluster(1, |cluster| {
-        let mut ca = test_ca(cluster)
-            .after_step(RotationStep::TrustNew, cluster)
-            .unwrap();
-        with_cluster(2, |cluster| {
-            let now = Timestamp::now();
-            for step in [RotationStep::SignWithNew, RotationStep::DistrustOld] {
-                ca = ca.after_step(step, cluster).unwrap();
-                let patch = ca.patch(None, now);
-                assert_eq!(
-                    patch["metadata"]["annotations"]["metastore.io/ca-rotation"],
-                    "1"
-                );
-            }
-            assert_eq!(ca.next_step(cluster, now), Some(RotationStep::TrustNew));
-        });
-    });
+fn is_due(secret: &Secret, ca: &CertificateAuthority) -> bool {
+    let now = Timestamp::now();
+    leaf(&["c.n.svc"]).needs_issuing(Some(secret), Some(ca), now, now)
 }
 
 #[test]
-fn ca_rotates_in_three_steps_with_delays() {
-    let later = |hours: i64| Timestamp::now() + SignedDuration::from_hours(hours);
+fn each_rotation_step_survives_the_secret_and_outdates_the_certificates() {
     with_cluster(1, |cluster| {
-        let original_ca = test_ca(cluster);
-        // Each step round-trips the CA through its Secret.
-        let step = |before: &CertificateAuthority, step: RotationStep, hours: i64| {
-            let after = before.after_step(step, cluster).unwrap();
-            let mut secret = after.patch(None, later(hours));
-            let data = secret["data"].as_object_mut().unwrap();
-            data.retain(|_, value| !value.is_null());
-            secret["metadata"]["resourceVersion"].take();
-            CertificateAuthority::read(&serde_json::from_value(secret).unwrap()).unwrap()
-        };
-        assert_eq!(
-            original_ca.next_step(cluster, later(0)),
-            Some(RotationStep::TrustNew)
-        );
-        let old_leaf = leaf_secret(&original_ca);
-        assert!(original_ca.is_leaf_current(&old_leaf));
+        let mut ca = test_ca(cluster);
+        let mut stored = serde_json::json!({});
 
-        let trusting_both = step(&original_ca, RotationStep::TrustNew, 0);
-        assert_eq!(trusting_both.next_step(cluster, later(0)), None);
-        assert_eq!(
-            trusting_both.next_step(cluster, later(2)),
-            Some(RotationStep::SignWithNew)
-        );
-        // The signer is unchanged but the trust bundle has grown, so the Secret must be rewritten.
-        assert_eq!(trusting_both.current, original_ca.current);
-        assert!(!trusting_both.is_leaf_current(&old_leaf));
-        assert_eq!(
-            trusting_both
-                .trust_bundle()
-                .matches("BEGIN CERTIFICATE")
-                .count(),
-            2
-        );
+        for step in [
+            RotationStep::TrustNew,
+            RotationStep::StartPause,
+            RotationStep::SignWithNew,
+            RotationStep::StartPause,
+            RotationStep::DistrustOld,
+        ] {
+            let before = leaf_secret(&ca);
+            let after = ca.after_step(step, &cluster.spec.tls, Timestamp::now(), || {
+                new_ca(cluster)
+            });
+            ca = after.unwrap();
 
-        let new_signer = step(&trusting_both, RotationStep::SignWithNew, 2);
-        assert_eq!(new_signer.next_step(cluster, later(2)), None);
-        assert_eq!(
-            new_signer.next_step(cluster, later(4)),
-            Some(RotationStep::DistrustOld)
-        );
-        assert_ne!(new_signer.current, original_ca.current);
-        assert!(
-            !new_signer.is_leaf_current(&leaf_secret(&trusting_both)),
-            "signed by the old CA"
-        );
-        let trust_bundle = trusting_both.trust_bundle();
-        assert!(
-            trust_bundle.contains(&new_signer.current.0),
-            "the new CA was already trusted"
-        );
-        assert!(new_signer.trust_bundle().contains(&original_ca.current.0));
-
-        let rotated_ca = step(&new_signer, RotationStep::DistrustOld, 4);
-        assert_eq!(rotated_ca.trust_bundle(), new_signer.current.0);
-        assert_eq!(
-            rotated_ca.next_step(cluster, later(100)),
-            None,
-            "a requested rotation runs only once"
-        );
-        // The CA also rotates automatically before it expires.
-        let nine_years = 9 * 366 * 24;
-        assert_eq!(
-            rotated_ca.next_step(cluster, later(nine_years)),
-            Some(RotationStep::TrustNew)
-        );
+            json_patch::merge(&mut stored, &ca_patch(&ca, None));
+            let secret = serde_json::from_value(stored.clone()).unwrap();
+            assert_eq!(read_ca(&secret).unwrap(), ca, "{step:?}");
+            assert_eq!(is_due(&before, &ca), step != RotationStep::StartPause);
+            assert!(!is_due(&leaf_secret(&ca), &ca), "{step:?}");
+        }
     });
 }
 
 /// Members switch from cert-manager to the operator's CA and must trust each other throughout.
 #[test]
-fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
-    let later = |minutes: i64| Timestamp::now() + SignedDuration::from_mins(minutes);
-    let mut spec = ClusterSpec::default();
-    spec.tls.issuer = Some(TlsIssuer {
-        cert_manager: Some(CertManagerIssuer::default()),
-        ..TlsIssuer::default()
-    });
+fn certificate_of_another_issuer_is_kept_until_the_new_ca_signs() {
     with_cluster(0, |cluster| {
-        let cluster = Cluster {
-            spec: &spec,
-            ..cluster.clone()
-        };
-        let other_ca = test_ca(&cluster);
-        let mut secret = leaf_secret(&other_ca);
-        let leaf = leaf(&["c.n.svc"]);
-        let needs_issuing = |secret: &Secret, ca: &CertificateAuthority| {
-            leaf.needs_issuing(Some(secret), Some(ca), later(0), later(30))
-        };
-        // The initial state of the CA when members already have certificates.
-        let trusting_both = CertificateAuthority {
-            current: (other_ca.current.0.clone(), String::new()),
-            next: Some(new_ca(&cluster).unwrap()),
-            last_step_at: Some(later(0)),
-            ..other_ca.clone()
-        };
-        assert!(
-            needs_issuing(&secret, &trusting_both),
-            "the trust bundle lacks the new CA"
-        );
-        let trust_bundle = ByteString(trusting_both.trust_bundle().into_bytes());
-        secret
-            .data
-            .as_mut()
-            .unwrap()
-            .insert("ca.crt".into(), trust_bundle);
-        assert!(
-            !needs_issuing(&secret, &trusting_both),
-            "the certificate is not reissued yet"
-        );
-        assert_eq!(trusting_both.next_step(&cluster, later(5)), None);
-        assert_eq!(
-            trusting_both.next_step(&cluster, later(11)),
-            Some(RotationStep::SignWithNew)
-        );
+        let tls = &cluster.spec.tls;
+        let other = test_ca(cluster);
+        let mut secret = leaf_secret(&other);
 
-        let new_signer = trusting_both
-            .after_step(RotationStep::SignWithNew, &cluster)
+        let ca =
+            CertificateAuthority::new(new_ca(cluster).unwrap(), Some(other.trust_bundle()), tls);
+        assert!(is_due(&secret, &ca), "the trust bundle lacks the new CA");
+        let mut set_bundle = |ca: &CertificateAuthority| {
+            let bundle = k8s_openapi::ByteString(ca.trust_bundle().into_bytes());
+            secret
+                .data
+                .as_mut()
+                .unwrap()
+                .insert("ca.crt".into(), bundle);
+            secret.clone()
+        };
+        assert!(!is_due(&set_bundle(&ca), &ca));
+
+        let step = RotationStep::SignWithNew;
+        let ca = ca
+            .after_step(step, tls, Timestamp::now(), || new_ca(cluster))
             .unwrap();
-        assert!(
-            needs_issuing(&secret, &new_signer),
-            "the new CA must reissue the certificate"
-        );
-        assert!(new_signer.trust_bundle().contains(&other_ca.current.0));
-        assert!(!needs_issuing(&leaf_secret(&new_signer), &new_signer));
-    });
-}
-
-#[test]
-fn clients_get_the_rotation_pause_to_trust_the_successor_of_a_lost_ca() {
-    let start = Timestamp::now();
-    let later = |minutes: i64| start + SignedDuration::from_mins(minutes);
-    with_cluster(0, |cluster| {
-        let mut ca = test_ca(cluster);
-        ca.current.1.clear();
-        ca.next = Some(new_ca(cluster).unwrap());
-        ca.last_step_at = Some(start);
-
-        for (expiry, now, waits) in [
-            (10_000, 59, true),
-            (10_000, 61, false),
-            (40, 19, true),
-            (40, 21, false),
-            (-5, 0, false),
-        ] {
-            let actual = ca.waits_for_clients(cluster, Some(later(expiry)), later(now));
-            assert_eq!(actual, waits, "{expiry}, {now}");
-        }
-    });
-}
-
-/// The user switched from the operator's CA to cert-manager and is now switching back. The members
-/// no longer trust the operator's old CA, so it must not sign their certificates.
-#[test]
-fn untrusted_ca_is_rotated_before_signing() {
-    with_cluster(0, |cluster| {
-        let former = test_ca(cluster);
-        let other_ca = test_ca(cluster);
-        let rotate_for_bundle = |trust_bundle: Option<String>| {
-            former.rotate_if_untrusted(trust_bundle, cluster).unwrap()
-        };
-        assert_eq!(rotate_for_bundle(None), None);
-        assert_eq!(
-            rotate_for_bundle(Some(other_ca.trust_bundle() + &former.trust_bundle())),
-            None
-        );
-        let successor = rotate_for_bundle(Some(other_ca.trust_bundle())).unwrap();
-        assert!(successor.trust_bundle().contains(&other_ca.current.0));
-        assert!(!successor.has_signing_key());
-        // The operator repeats the call if it crashes before writing the certificates. That must
-        // not start a second rotation.
-        let again = successor.rotate_if_untrusted(Some(other_ca.trust_bundle()), cluster);
-        assert_eq!(again.unwrap(), None);
+        assert!(is_due(&set_bundle(&ca), &ca), "signed by the other issuer");
     });
 }

@@ -8,7 +8,7 @@
 //! `rejection.rs` validates specs. `classify.rs` computes the health of the cluster, and
 //! `health.rs` that of each member. `decide.rs` lists the rules in priority order, and `rules/`
 //! implements them. `backup.rs`, `backup_schedule.rs` and `user.rs` make the decisions about
-//! backups, schedules and users.
+//! backups, schedules and users, and `authority.rs` those about the rotation of a CA.
 //!
 //! This crate makes every decision about clusters, backup schedules and retention, but performs no
 //! I/O. It uses no clock, socket, thread or randomness: the time and fresh names are arguments.
@@ -20,6 +20,7 @@
 mod access;
 mod action;
 mod assignment;
+mod authority;
 mod availability;
 mod backoff;
 mod backup;
@@ -61,6 +62,7 @@ mod warnings;
 
 pub use action::*;
 pub use assignment::{Assignment, Candidate};
+pub use authority::*;
 pub use backoff::Backoff;
 pub use backup::*;
 pub use backup_schedule::*;

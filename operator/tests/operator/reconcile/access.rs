@@ -78,6 +78,31 @@ async fn settings_survive_on_the_claims_alone() {
     assert!(harness.world().state.auth.is_enabled);
 }
 
+/// The peer CA stands in for the client CA, because the fake members serve no TLS.
+#[tokio::test]
+async fn pause_of_a_rotation_starts_only_once_the_certificates_are_written() {
+    let harness = three_member_cluster().await;
+    let annotation = || {
+        let ca = harness.get("secrets/c-peer-ca");
+        ca["metadata"]["annotations"]["metastore.io/ca-rotation-step-at"].clone()
+    };
+    let leaf = || harness.get("secrets/c-peer-tls")["data"]["ca.crt"].clone();
+    let old_bundle = leaf();
+
+    harness.spec()["tls"]["issuer"] = json!({"operatorCA": {"rotation": 1}});
+    for _ in 0..MAX_PASSES {
+        harness.pass().await;
+        if harness.get("secrets/c-peer-ca")["data"]["next.crt"].is_string() {
+            break;
+        }
+    }
+    assert_eq!((leaf(), annotation()), (old_bundle.clone(), json!("")));
+
+    harness.settle().await;
+    assert_ne!(leaf(), old_bundle);
+    annotation().as_str().unwrap().parse::<Timestamp>().unwrap();
+}
+
 /// The settings are then only in the last good spec.
 #[tokio::test]
 async fn open_cluster_without_a_record_stays_open_and_is_not_restarted() {

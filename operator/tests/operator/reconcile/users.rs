@@ -2,9 +2,10 @@
 
 use k8s_openapi::ByteString;
 use metastore_operator::testing::{
-    CertificateAuthority, LeafCertificate, MemberClient, RotationStep, TlsFiles, UserAdmin, new_ca,
-    secret_object, sign, sync_users,
+    LeafCertificate, MemberClient, TlsFiles, UserAdmin, ca_patch, issuer_of, new_ca, secret_object,
+    sign, sync_users,
 };
+use metastore_operator_core::{CertificateAuthority, RotationStep};
 use metastore_operator_resources::{Cluster, PlatformSettings};
 use metastore_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
 use metastore_tests::certificates::{CertPair, client_config};
@@ -52,6 +53,23 @@ fn example(name: &str) -> Value {
     serde_saphyr::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 
+/// Whether the Secret has the CA's bundle, and the shared certificate or that of `orders` from its
+/// current key.
+fn is_current(
+    ca: &CertificateAuthority,
+    secret: &k8s_openapi::api::core::v1::Secret,
+    is_shared: bool,
+) -> bool {
+    let leaf = LeafCertificate {
+        secret: String::new(),
+        dns_names: Vec::new(),
+        is_server: false,
+        user: (!is_shared).then(|| "orders".into()),
+        ca: None,
+    };
+    !leaf.needs_issuing(Some(secret), Some(ca), Timestamp::now(), Timestamp::now())
+}
+
 fn cluster<'a>(spec: &'a ClusterSpec, platform: &'a PlatformSettings) -> Cluster<'a> {
     Cluster {
         name: "secure",
@@ -86,7 +104,8 @@ fn issue(
         user: user.map(Into::into),
         ca: None,
     };
-    let (certificate, key) = sign(&leaf, &ca.issuer().unwrap(), Duration::from_secs(3600)).unwrap();
+    let (certificate, key) =
+        sign(&leaf, &issuer_of(ca).unwrap(), Duration::from_secs(3600)).unwrap();
     [
         ("ca.crt", ca.trust_bundle()),
         ("tls.crt", certificate),
@@ -110,7 +129,7 @@ impl Fixture {
             next: None,
             previous: None,
             rotation: 0,
-            last_step_at: None,
+            pause_started_at: None,
         };
 
         let directory = tempfile::tempdir().unwrap();
@@ -176,7 +195,7 @@ impl Fixture {
     /// Writes the Secrets of the CA and of the cluster's certificates, as the operator does.
     fn store_ca(&self) {
         let mut ca = secret("secure-ca", &[]);
-        merge(&mut ca, self.ca.patch(None, Timestamp::now()));
+        merge(&mut ca, ca_patch(&self.ca, None));
         self.harness.insert("secrets/secure-ca", ca);
         let server = secret("secure-server-tls", &issue(&self.ca, None, &["localhost"]));
         self.harness.insert(SERVER_SECRET, server);
@@ -517,7 +536,7 @@ async fn key_of_a_member_is_not_copied_to_a_user() {
             user: None,
             ca: None,
         };
-        let issuer = fixture.ca.issuer().unwrap();
+        let issuer = issuer_of(&fixture.ca).unwrap();
         let (certificate, key) = sign(&leaf, &issuer, Duration::from_secs(3600)).unwrap();
         let bundle = fixture.ca.trust_bundle();
         let entries = [
@@ -588,12 +607,18 @@ async fn certificate_is_renewed_and_follows_a_ca_rotation() {
         RotationStep::DistrustOld,
     ] {
         let cluster = cluster(&fixture.spec, &fixture.platform);
-        fixture.ca = fixture.ca.after_step(step, &cluster).unwrap();
+        let after = (fixture.ca).after_step(step, &fixture.spec.tls, Timestamp::now(), || {
+            new_ca(&cluster)
+        });
+        fixture.ca = after.unwrap();
         fixture.store_ca();
         fixture.sync_at(None, Timestamp::now()).await;
         for path in [SECRET, "secrets/other-user"] {
             let secret = serde_json::from_value(fixture.harness.get(path)).unwrap();
-            assert!(fixture.ca.is_leaf_current(&secret), "{path}, {step:?}");
+            assert!(
+                is_current(&fixture.ca, &secret, path != SECRET),
+                "{path}, {step:?}"
+            );
         }
     }
 }
@@ -754,6 +779,6 @@ async fn cert_manager_issues_the_certificate_while_it_is_the_issuer() {
     assert_eq!(fixture.harness.get(CERTIFICATE), Value::Null);
     assert_eq!(fixture.harness.get(ISSUED_SECRET), Value::Null);
     let secret = serde_json::from_value(fixture.harness.get(SECRET)).unwrap();
-    assert!(fixture.ca.is_leaf_current(&secret));
+    assert!(is_current(&fixture.ca, &secret, false));
     fixture.assert_is_idle().await;
 }

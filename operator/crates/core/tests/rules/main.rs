@@ -25,6 +25,7 @@ use metastore_operator_core::{
 
 mod access;
 mod auth;
+mod authority;
 mod corruption;
 mod effective_spec;
 mod evidence;

@@ -8,6 +8,7 @@
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
+mod certificates;
 mod exploration;
 mod model;
 

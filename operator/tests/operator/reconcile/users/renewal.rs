@@ -71,6 +71,7 @@ async fn certificate_is_renewed_in_the_pause_after_a_lost_ca() {
 
     fixture.ca.next = Some(another_ca(&fixture).current);
     fixture.ca.current.1.clear();
+    fixture.ca.pause_started_at = Some(Timestamp::now());
     fixture.store_ca();
 
     // The certificate has an hour left.
