@@ -738,7 +738,8 @@ spec:
                     default: true
                     description: |-
                       Whether to create a PodDisruptionBudget, which protects the quorum during drains. A
-                      single-member cluster gets a PDB only if its volume is local to a node.
+                      single-member cluster gets a PDB only if its volume is local to a node, or if the operator
+                      cannot tell, because it watches only some namespaces.
                     type: boolean
                 type: object
               pods:

@@ -39,12 +39,16 @@ async fn rollout_restart_restarts_one_member_at_a_time_and_the_leader_last() {
 
     for _ in 0..MAX_PASSES {
         let before = restarted().len();
+        if before == 3 {
+            break;
+        }
         harness.pass().await;
 
         let after = restarted();
         assert!(after.len() <= before + 1);
         assert!(after.len() == 3 || after.iter().all(|pod| pod["metadata"]["name"] != leader));
     }
+    harness.settle().await;
     assert_eq!(restarted().len(), 3);
     assert_eq!(harness.condition("Ready"), "True AsExpected");
 }

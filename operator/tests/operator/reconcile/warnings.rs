@@ -33,8 +33,10 @@ async fn routine_work_gives_no_warning() {
     }
     converge(&harness, "routine work", |world| has_voters(world, 3)).await;
 
-    // The fake members serve no TLS, so this stops at the creation of the CA.
+    // The fake members serve no TLS, so this stops at the creation of the CA. The first pass only
+    // records the new settings.
     merge(&mut harness.spec()["tls"], tls);
+    harness.pass().await;
     harness.pass().await;
     assert!(harness.get("secrets/c-ca").is_object());
     assert_eq!(harness.world().warnings, [""; 0]);
