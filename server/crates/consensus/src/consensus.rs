@@ -41,6 +41,7 @@ use crate::raft_types::{
 };
 use crate::read_index::ReadIndexRounds;
 use crate::recovery::RecoveryGate;
+use crate::snapshot_policy::SnapshotInputs;
 use crate::state_machine::{LogPosition, StateMachine};
 use crate::status::{ConsensusStatus, PeerProgress, ReadIndex};
 use crate::transport::{Connector, Listener, Peers};
@@ -80,6 +81,7 @@ struct Inner {
     limiter: ProposalLimiter,
     proposals: mpsc::Sender<Proposal>,
     recovery: Arc<RecoveryGate>,
+    snapshot_inputs: Arc<SnapshotInputs>,
     log: Arc<dyn EntryLog>,
     /// Set once this leader has changed the membership. See [`Consensus::sole_voter_read_index`].
     has_changed_membership: AtomicBool,
@@ -203,6 +205,7 @@ impl Consensus {
                 limiter,
                 proposals: node.proposals,
                 recovery: node.recovery,
+                snapshot_inputs: node.snapshot_inputs,
                 log: node.log,
                 has_changed_membership: AtomicBool::new(false),
                 stop: Mutex::new(stop),
@@ -214,16 +217,19 @@ impl Consensus {
     /// Reports the store's size and the free disk space, which decide how much of the log is kept
     /// for a follower that is catching up. Call it regularly.
     pub fn report_storage_space(&self, space: StorageSpace) {
-        *self.inner.leadership.storage_space.lock() = space;
+        *self.inner.snapshot_inputs.storage_space.lock() = space;
     }
 
     /// Requests a new snapshot, because the current snapshot may keep obsolete storage files on
     /// disk. Does not wait, since the build is deferred while a follower receives the current
     /// snapshot. Does nothing if there is no snapshot yet.
     pub fn replace_snapshot(&self) {
-        let leadership = &self.inner.leadership;
-        if leadership.snapshot_index().is_some() {
-            leadership.snapshot_requested.store(true, Ordering::Relaxed);
+        let inner = &*self.inner;
+        if inner.leadership.snapshot_index().is_some() {
+            inner
+                .snapshot_inputs
+                .snapshot_requested
+                .store(true, Ordering::Relaxed);
         }
     }
 

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use metastore_proto::{LogIndex, MemberId, Term};
@@ -20,7 +20,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::apply::AppliedWatermark;
-use crate::catch_up_limit::StorageSpace;
 use crate::raft_types::{LogId, RaftVote, StoredMembership, TypeConfig, position};
 use crate::state_machine::LogPosition;
 use crate::status::{ConsensusStatus, PeerProgress};
@@ -107,7 +106,7 @@ struct LeaderState {
     term: u64,
     since: Option<Instant>,
     active_since: BTreeMap<u64, Instant>,
-    /// Send time of the latest early heartbeat (see `send_early_heartbeat` in `node.rs`) that a
+    /// Send time of the latest early heartbeat (see `send_early_heartbeat` in `heartbeat.rs`) that a
     /// quorum acknowledged.
     acked_at: Option<Instant>,
     /// Two samples of the last log position. The first is between one and two election timeouts
@@ -131,10 +130,6 @@ pub(crate) struct Leadership {
     leader_state: Mutex<LeaderState>,
     /// The last term in which this member started a leadership transfer, or 0.
     transfer_term: AtomicU64,
-    /// Whether to build a snapshot regardless of the number of entries since the last one.
-    pub(crate) snapshot_requested: AtomicBool,
-    /// What the member has last reported.
-    pub(crate) storage_space: Mutex<StorageSpace>,
 }
 
 /// The part of the status that hot paths need.
@@ -166,8 +161,6 @@ impl Leadership {
             applied,
             leader_state: Mutex::new(LeaderState::default()),
             transfer_term: AtomicU64::new(0),
-            snapshot_requested: AtomicBool::new(false),
-            storage_space: Mutex::new(StorageSpace::UNKNOWN),
         }
     }
 
@@ -230,6 +223,11 @@ impl Leadership {
     /// The latest membership in the log.
     pub(crate) fn membership(&self) -> Arc<StoredMembership> {
         self.server.borrow_watched().membership_config.clone()
+    }
+
+    /// Whether the cluster has other members, including learners.
+    pub(crate) fn has_peers(&self) -> bool {
+        self.membership().nodes().count() > 1
     }
 
     /// The latest membership that this member knows to be committed.

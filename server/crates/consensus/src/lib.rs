@@ -13,8 +13,8 @@
 //!
 //! The core and the transport share one thread and runtime. Entries are applied on a second thread.
 //! We store and send our own protobuf messages, so that an openraft upgrade changes no format.
-//! `node.rs` overrides unsuitable defaults, and `leadership.rs` corrects openraft's view of the
-//! leader.
+//! `raft_config.rs` overrides unsuitable defaults, and `leadership.rs` corrects openraft's view of
+//! the leader.
 //!
 //! [`StateMachine`]: state_machine::StateMachine
 
@@ -25,23 +25,30 @@ mod commit_stall;
 pub mod completion;
 mod consensus;
 mod counters;
+mod election;
 mod entry_log;
 mod error;
 mod force;
 mod group_commit;
+mod heartbeat;
 mod invariants;
 mod leadership;
 mod log_adapter;
 mod node;
 mod options;
 mod peers;
+mod periodic;
+mod raft_config;
 mod raft_types;
 mod read_index;
 mod read_index_round;
 mod recovery;
+mod removal_probe;
 mod runtime;
+mod snapshot_policy;
 pub mod state_machine;
 mod status;
+mod status_publisher;
 #[doc(hidden)]
 pub mod testing;
 mod transport;
