@@ -59,8 +59,8 @@ pub trait EntryLog: Send + Sync + 'static {
     fn queued_bytes(&self) -> usize {
         0
     }
-    /// The index up to which the log must be purged to fit in `max_bytes`, or `None` if it already
-    /// fits.
+    /// The index up to which the log must be purged to fit in `max_bytes`, or `None` if a purge
+    /// need not or cannot free anything.
     fn purge_index_for_size(&self, _max_bytes: u64) -> Option<LogIndex> {
         None
     }

@@ -64,7 +64,7 @@ impl SnapshotPolicy {
         let has_enough_entries =
             self.leadership.entries_since_snapshot() >= self.options.snapshot_entries;
         let is_due = (has_enough_entries && new_bytes >= self.snapshot_threshold_bytes())
-            || self.log_needs_snapshot()
+            || self.log_needs_snapshot(new_bytes)
             || self.inputs.snapshot_requested.load(Ordering::Relaxed);
         // A new snapshot purges the log, but a follower receiving the previous snapshot needs the
         // entries after it. If the store is corrupt, the previous snapshot and the log may
@@ -95,12 +95,14 @@ impl SnapshotPolicy {
     /// Whether over half of `log_bytes_max` has been logged since the last snapshot. A few large
     /// entries can fill the disk before the entry count triggers a snapshot. Uses the log's
     /// size, because a counter would reset on restart.
-    fn log_needs_snapshot(&self) -> bool {
-        let purge_index = self
-            .log
-            .purge_index_for_size(self.options.log_bytes_max / 2);
+    ///
+    /// A member that lags in applying may never reach the entry that would make the log fit. It
+    /// settles for purging the `new_bytes` that it has applied since the last snapshot.
+    fn log_needs_snapshot(&self, new_bytes: u64) -> bool {
+        let bytes_max = self.options.log_bytes_max / 2;
+        let purge_index = self.log.purge_index_for_size(bytes_max);
         purge_index > self.leadership.snapshot_index()
-            && purge_index <= self.applied.index().map(LogIndex)
+            && (purge_index <= self.applied.index().map(LogIndex) || new_bytes >= bytes_max)
     }
 
     /// Whether the log exceeds even the larger limit that applies while a follower is catching up.

@@ -24,6 +24,7 @@ pub mod health;
 pub mod identity;
 pub mod ids;
 pub mod layout;
+pub mod log_limits;
 pub mod marker;
 pub mod members;
 mod metadata_file;

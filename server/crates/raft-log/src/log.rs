@@ -288,7 +288,8 @@ impl RaftLog {
     }
 
     /// The index up to which the log must be purged for its files to fit in `max_bytes`, or `None`
-    /// if they already fit. An abandoned segment never fits.
+    /// if a purge need not or cannot free any. The active segment cannot be freed, so if it alone
+    /// exceeds `max_bytes`, all segments before it must go. An abandoned segment never fits.
     pub fn purge_index_for_size(&self, max_bytes: u64) -> Option<LogIndex> {
         let inner = self.handle.shared.inner.lock();
         let last_index_in = |sequence: u64| {
@@ -299,18 +300,19 @@ impl RaftLog {
                 .map(LogIndex)
         };
 
-        let mut bytes = 0;
-        let excess = inner.segments.values().rfind(|segment| {
+        let mut newest_first = inner.segments.values().rev();
+        let mut bytes = newest_first.next().map_or(0, |active| active.bytes);
+        let excess = newest_first.find(|segment| {
             bytes += segment.bytes;
             bytes > max_bytes
         });
-        let excess = excess.and_then(|segment| last_index_in(segment.sequence));
+        let excess = excess.map(|segment| segment.sequence);
 
         let abandoned = inner
             .abandoned_segment
             .filter(|sequence| inner.segments.contains_key(sequence));
         let last = inner.state.last.map(|last| last.index);
-        excess.max(abandoned.and_then(|sequence| last_index_in(sequence).or(last)))
+        last_index_in(excess.max(abandoned)?).or(last)
     }
 
     /// Bytes queued for writing. Callers should apply backpressure well before

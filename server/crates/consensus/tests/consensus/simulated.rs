@@ -980,6 +980,28 @@ async fn the_log_stays_bounded_if_a_follower_never_catches_up() {
     );
 }
 
+/// A log that an earlier release wrote on a small volume has such large segments.
+#[tokio::test(start_paused = true)]
+async fn the_log_is_purged_even_if_one_segment_exceeds_its_limit() {
+    let options = ConsensusOptions {
+        log_bytes_max: 32 << 10,
+        ..default_options()
+    };
+    let (cluster, leader) = start_with_leader(options, 1).await;
+    for _ in 0..20 {
+        let write = cluster.members[&leader].propose(vec![7; 20_000].into());
+        write.await.unwrap();
+        tokio::time::sleep(Duration::from_millis(300)).await;
+    }
+
+    for consensus in cluster.members.values() {
+        let state = consensus.log_state();
+        let first = state.purged.map_or(0, |purged| purged.index.0);
+        // A segment holds three of these entries.
+        assert!(state.last.unwrap().index.0 - first <= 6, "{state:?}");
+    }
+}
+
 /// Sends a snapshot to a follower so slowly that the leader logs ten times its usual limit in the
 /// meantime. Returns how many snapshots the follower needs to catch up.
 async fn snapshots_to_catch_up(free_bytes: u64, seed: u64) -> u64 {
