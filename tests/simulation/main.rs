@@ -2,8 +2,8 @@
 //!
 //! Each seed picks network and disk conditions: latency, packet loss, bandwidth and sync time. It
 //! then injects partitions, members that cannot dial each other, crashes, power failures, pauses,
-//! storage faults and membership changes. Client histories must stay linearizable, watches must
-//! miss no event, and leases must not expire early.
+//! slow syncs and applies, storage faults and membership changes. Client histories must stay
+//! linearizable, watches must miss no event, and leases must not expire early.
 //!
 //! Members run the server's real code. Disks, network and clocks are simulated, and clients bypass
 //! gRPC and call a member's functions directly. Each member has its own runtime, so that it can be
@@ -48,6 +48,7 @@ mod network;
 mod observer;
 mod permissions;
 mod replay;
+mod slow_storage;
 mod stalled_disk;
 mod store_disk;
 mod version;
@@ -135,6 +136,7 @@ enum Event {
     Crash { member: u64, kind: Crash },
     Start { member: u64 },
     HealDisk { member: u64 },
+    ResumeApply { member: u64 },
     FreeSpace { member: u64 },
     TransferLeadership { to: u64 },
     ResetConnections { one: u64, other: u64 },
@@ -205,6 +207,8 @@ struct Simulation {
     random: StdRng,
     /// Decides which members cannot dial each other, or `None` if all can throughout the run.
     dial_faults: Option<StdRng>,
+    /// Decides when syncs are slow and applies pause.
+    slow_storage_faults: StdRng,
     initial_members: u64,
     has_faults: bool,
     stresses_storage: bool,
@@ -318,6 +322,7 @@ impl Simulation {
             tick: 0,
             random,
             dial_faults,
+            slow_storage_faults: StdRng::seed_from_u64(!seed),
             initial_members: plan.initial_members,
             has_faults: plan.has_faults,
             stresses_storage: plan.stresses_storage,
@@ -535,6 +540,7 @@ impl Simulation {
                 if self.tick < FAULTS_END {
                     self.inject_fault();
                     self.inject_dial_fault();
+                    self.inject_slow_storage();
                     if !self.corruption_targets.is_empty() && self.random.random_bool(0.3) {
                         self.damage_random_member();
                     }
@@ -569,6 +575,9 @@ impl Simulation {
             }
             Event::HealDisk { member } => {
                 self.members[&member].set_disk_latency(0);
+            }
+            Event::ResumeApply { member } => {
+                self.members[&member].is_apply_paused.send_replace(false);
             }
             Event::FreeSpace { member } => self.members[&member].disk.set_capacity(None),
             Event::ResetConnections { one, other } => {

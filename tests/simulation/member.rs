@@ -150,6 +150,8 @@ pub(crate) struct Member {
     /// the simulation.
     pub(crate) crash_pending: Arc<AtomicBool>,
     pub(crate) paused_until: u64,
+    /// While true, the member applies no entries, and does everything else.
+    pub(crate) is_apply_paused: watch::Sender<bool>,
     pub(crate) version: Arc<Version>,
     /// Set when a peer reports that this member was removed.
     pub(crate) removal_notified: Arc<AtomicBool>,
@@ -191,6 +193,7 @@ impl Member {
             disk_delay: Arc::new(environment.conditions.sync_ticks.into()),
             crash_pending: Arc::default(),
             paused_until: 0,
+            is_apply_paused: watch::Sender::default(),
             version: Arc::default(),
             removal_notified: Arc::default(),
             is_removed: false,
@@ -272,6 +275,7 @@ impl Member {
             }
         }
         self.last_crash = Some(kind);
+        self.is_apply_paused.send_replace(false);
         self.paused_until = 0;
     }
 
@@ -360,6 +364,7 @@ impl Member {
             opened: self.opened.clone(),
             disk: self.disk.clone(),
             disk_delay: self.disk_delay.clone(),
+            is_apply_paused: self.is_apply_paused.subscribe(),
             environment: self.environment.clone(),
             crash_pending: self.crash_pending.clone(),
             removal_notified: self.removal_notified.clone(),
@@ -408,6 +413,7 @@ struct Process {
     opened: Opened,
     disk: SimulatedDisk,
     disk_delay: Arc<AtomicU64>,
+    is_apply_paused: watch::Receiver<bool>,
     environment: Environment,
     crash_pending: Arc<AtomicBool>,
     removal_notified: Arc<AtomicBool>,
@@ -506,6 +512,7 @@ impl Process {
         let peer_service = Arc::new(PeerService::new(events, http));
         let mut options = assemble::consensus_options(&config, &identity, &health);
         options.random_seed = Some(self.seed);
+        options.is_apply_paused = Some(self.is_apply_paused);
         let network = &environment.network;
         let consensus = Consensus::start_in_current_runtime(
             options,

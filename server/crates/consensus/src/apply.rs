@@ -23,7 +23,7 @@ use openraft::storage::{
 };
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::completion::{self, Batch};
 use crate::counters::Counters;
@@ -372,6 +372,8 @@ pub struct StateMachineAdapter {
     counters: Arc<Counters>,
     building_snapshot: Arc<AtomicBool>,
     single_member: Arc<AtomicBool>,
+    /// See [`crate::ConsensusOptions::is_apply_paused`].
+    pub(crate) is_paused: Option<watch::Receiver<bool>>,
 }
 
 impl StateMachineAdapter {
@@ -441,6 +443,7 @@ impl StateMachineAdapter {
             counters,
             building_snapshot: Arc::new(AtomicBool::new(false)),
             single_member: Arc::new(AtomicBool::new(false)),
+            is_paused: None,
         }
     }
 
@@ -455,6 +458,11 @@ impl StateMachineAdapter {
     }
 
     async fn submit(&self, job: Job) -> oneshot::Receiver<Result<(), StateMachineError>> {
+        if let Some(mut is_paused) = self.is_paused.clone() {
+            // Fails if the simulation has ended.
+            drop(is_paused.wait_for(|is_paused| !is_paused).await);
+        }
+
         let (done, result) = oneshot::channel();
         match &self.executor {
             ApplyExecutor::Thread {

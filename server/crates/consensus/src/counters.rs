@@ -9,6 +9,8 @@ use metastore_proto::MemberId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::vote_writes::VoteWrites;
+
 /// A peer is nearby if a round trip within the last [`NEARBY_WINDOW`] took at most this long. The
 /// fastest round trip measures the network, whereas the average includes syncs and queueing.
 const NEARBY_ROUND_TRIP_MAX: Duration = Duration::from_micros(500);
@@ -28,6 +30,7 @@ pub(crate) struct Counters {
     pub(crate) snapshots_sent: AtomicU64,
     pub(crate) snapshots_received: AtomicU64,
     pub(crate) connections_rejected: AtomicU64,
+    pub(crate) vote_writes: VoteWrites,
     peers: Mutex<BTreeMap<u64, Arc<PeerCounters>>>,
 }
 

@@ -220,6 +220,12 @@ impl Leadership {
         self.data.borrow_watched().local_committed.map(position)
     }
 
+    /// The number of entries that this member knows to be committed, and has not applied yet.
+    pub(crate) fn unapplied_entries(&self) -> u64 {
+        let committed = self.committed().map_or(0, |committed| committed.index.0);
+        committed.saturating_sub(self.applied.index().unwrap_or(0))
+    }
+
     /// The latest membership in the log.
     pub(crate) fn membership(&self) -> Arc<StoredMembership> {
         self.server.borrow_watched().membership_config.clone()

@@ -52,6 +52,7 @@ mod status_publisher;
 #[doc(hidden)]
 pub mod testing;
 mod transport;
+mod vote_writes;
 
 pub use apply::AppliedTerm;
 pub use catch_up_limit::StorageSpace;

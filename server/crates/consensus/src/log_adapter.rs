@@ -261,7 +261,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
         let (done, saved) = completion(&self.counters);
         self.log
             .save_vote(vote_to_message(vote).encode_to_vec().into(), done);
-        saved.await
+        self.counters.vote_writes.measure(saved).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

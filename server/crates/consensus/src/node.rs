@@ -32,6 +32,7 @@ use crate::snapshot_policy::{SnapshotInputs, SnapshotPolicy};
 use crate::state_machine::StateMachine;
 use crate::status::ConsensusStatus;
 use crate::status_publisher::StatusPublisher;
+use crate::transport::ballot::Ballot;
 use crate::transport::control::ControlService;
 use crate::transport::dialer::{Dialer, Identity};
 use crate::transport::leader_loss::LeaderLossDetector;
@@ -123,7 +124,7 @@ impl Node {
         let dialer = new_dialer(&options, health, resolver, handler, connector, &counters);
         let peers = Arc::new(Peers::new(dialer.clone(), Handle::current()));
 
-        let (adapter, apply_thread) = start_state_machine_adapter(
+        let (mut adapter, apply_thread) = start_state_machine_adapter(
             state_machine.clone(),
             log.clone(),
             applied.clone(),
@@ -131,10 +132,12 @@ impl Node {
             counters.clone(),
             apply_thread,
         )?;
+        adapter.is_paused = options.is_apply_paused.clone();
         let building_snapshot = adapter.building_snapshot();
         let single_member = adapter.single_member();
         let network = NetworkFactory {
             peers: peers.clone(),
+            ballot: Arc::new(Ballot::new(peers.clone())),
         };
         let log_adapter = LogAdapter::new(log.clone(), counters.clone());
         let raft = RaftNode::new(options.member_id.0, config, network, log_adapter, adapter)
@@ -367,6 +370,7 @@ impl Node {
             self.leadership.clone(),
             contact,
             self.recovery.clone(),
+            self.counters.clone(),
         );
         self.fatal.spawn("the election timer", timer);
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_proto::MemberId;
+use tokio::sync::watch;
 
 use crate::recovery::StorageHealth;
 
@@ -61,6 +62,9 @@ pub struct ConsensusOptions {
     /// For simulations only: seeds the election timeouts, and runs blocking work on the Raft
     /// thread with seeded delays. `None` (the default): random timeouts and real threads.
     pub random_seed: Option<u64>,
+    /// For simulations only, which have no apply thread that could be slow: while the value is
+    /// true, no entries are applied. Default `None`.
+    pub is_apply_paused: Option<watch::Receiver<bool>>,
 }
 
 impl ConsensusOptions {
@@ -81,6 +85,7 @@ impl ConsensusOptions {
             change_timeout: None,
             health: None,
             random_seed: None,
+            is_apply_paused: None,
         }
     }
 

@@ -18,15 +18,19 @@ const PURGE_BATCH_MAX: u64 = 1000;
 const LAG_THRESHOLD: u64 = 1 << 40;
 /// Maximum entries per append message. The log reader limits the bytes.
 const APPEND_ENTRIES_MAX: u64 = 1024;
+/// Capacity of the queue from the Raft core to the state machine, which has up to one command per
+/// committed entry. The core would block if it were full, so it exceeds what the leader's
+/// `ProposalLimiter` and a follower's `UNAPPLIED_ENTRIES_MAX` let through. It is allocated as needed.
+const APPLY_QUEUE_COMMANDS: u64 = 1 << 18;
 /// openraft's snapshot timeout, as a last resort. The transport detects stalled transfers.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Maps etcd's heartbeat interval and election timeout (E) to openraft's configuration.
 ///
-/// A voter must sync its vote and respond within `election_timeout_min`. We use 6/5 E, because with
-/// a shorter timeout elections would fail on slow disks and high-latency links (etcd allows E to
-/// 2E). The leader lease is `election_timeout_max` = 5/4 E. openraft's timers are disabled in
-/// favour of the `heartbeat` and `election` modules.
+/// The votes of an election must be granted within `election_timeout_min`. We use 6/5 E, because
+/// with a shorter time elections would fail on high-latency links. The leader lease is
+/// `election_timeout_max` = 5/4 E. openraft's timers are disabled in favour of the `heartbeat` and
+/// `election` modules.
 pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartError> {
     let heartbeat = millis(options.heartbeat_interval);
     let election = millis(options.election_timeout);
@@ -65,6 +69,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
         replication_lag_threshold: LAG_THRESHOLD,
         install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
         removed_leader_step_down: StepDownPolicy::After(election / 3),
+        state_machine_channel_size: Some(APPLY_QUEUE_COMMANDS),
         api_batch_linger_ms: Some(0),
         ..Config::default()
     };

@@ -93,7 +93,8 @@ pub(crate) struct RecoveryGate {
     /// Ties the leader's confirmation to this process, because a confirmation issued before this
     /// member restarted may not cover all lost entries.
     nonce: u64,
-    /// By this time, any election in which this member voted before restarting is over.
+    /// By this time, any election in which this member voted before restarting is over, or
+    /// needs the vote to be repeated. See [`crate::transport::ballot`].
     confirmable_at: Instant,
     is_finishing: AtomicBool,
 }

@@ -24,7 +24,7 @@ use crate::apply::RaftNode;
 use crate::counters::PeerCounters;
 use crate::error::MessageError::{self, MissingVoteField};
 use crate::invariants::Invariants;
-use crate::leadership::ContactTracker;
+use crate::leadership::{ContactTracker, Leadership};
 use crate::raft_types::{
     Entry, Payload, TypeConfig, log_id, log_id_from_message, log_id_to_message, position,
     vote_from_message, vote_to_message,
@@ -42,6 +42,11 @@ const PACED_REQUESTS_MIN: usize = 32;
 const PACED_REQUESTS_PER_WAIT: u32 = 160;
 /// How many requests in flight one call of openraft's `stream_append` accepts.
 const STREAM_REQUESTS_MAX: usize = 64;
+/// A follower with this many committed entries to apply ignores the leader's commit index, which
+/// later requests repeat. It keeps storing and acknowledging entries, so a quorum that needs it
+/// continues, and its backlog grows on disk instead of in memory. The limit is above the backlog at
+/// which a member rejects its own clients' writes.
+const UNAPPLIED_ENTRIES_MAX: u64 = 10_000;
 
 /// The error message when replication to a member is aborted. See [`PeerLink::abort_replication`].
 const FOLLOWER_TOO_FAR_BEHIND: &str = "the follower is too far behind for the log's size limit";
@@ -473,6 +478,7 @@ pub(crate) async fn serve_appends(
     connection: Connection,
     raft: RaftNode,
     contact: Arc<ContactTracker>,
+    leadership: &Leadership,
     invariants: &Invariants,
     recovery: &Arc<RecoveryGate>,
 ) {
@@ -513,7 +519,7 @@ pub(crate) async fn serve_appends(
             continue;
         }
 
-        let request = match request_from_message(message) {
+        let mut request = match request_from_message(message) {
             Ok(request) => request,
             Err(reason) => {
                 tracing::error!(%reason, "received a malformed append from the leader");
@@ -523,6 +529,9 @@ pub(crate) async fn serve_appends(
         let entries = request.entries.iter().map(|entry| entry.log_id);
         let positions = request.prev_log_id.into_iter().chain(entries).map(position);
         invariants.check_leader(request.vote.leader_id.term, positions);
+        if leadership.unapplied_entries() >= UNAPPLIED_ENTRIES_MAX {
+            request.leader_commit = None;
+        }
 
         let requests = match &session {
             Some((current, requests)) if *current == session_number => requests.clone(),

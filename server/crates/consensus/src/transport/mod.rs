@@ -17,6 +17,7 @@
 //! application adds TLS and Unix sockets, and tests use a simulated network.
 
 pub(crate) mod append;
+pub(crate) mod ballot;
 pub(crate) mod confirmation;
 pub(crate) mod control;
 pub(crate) mod dialer;

@@ -19,6 +19,7 @@ use openraft::{EmptyNode, OptionalSend};
 
 use super::Peers;
 use super::append::{AppendClient, unreachable};
+use super::ballot::Ballot;
 use super::control::{self, method};
 use super::peers::PeerLink;
 use super::snapshot;
@@ -32,6 +33,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// Creates openraft's per-member clients.
 pub(crate) struct NetworkFactory {
     pub(crate) peers: Arc<Peers>,
+    pub(crate) ballot: Arc<Ballot>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -42,6 +44,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
         PeerNetwork {
             append: AppendClient::new(link.clone()),
             link,
+            ballot: self.ballot.clone(),
             is_replication: true,
         }
     }
@@ -58,6 +61,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 pub(crate) struct PeerNetwork {
     append: AppendClient,
     link: Arc<PeerLink>,
+    ballot: Arc<Ballot>,
     /// True for the replication client, false for the heartbeat client.
     is_replication: bool,
 }
@@ -133,8 +137,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = control::vote_request_to_message(&rpc);
         let response = self
-            .control(method::VOTE, &request, vote_timeout(&option))
-            .await?;
+            .ballot
+            .request_vote(self.link.member, &request, vote_window(&option))
+            .await
+            .map_err(unreachable)?;
         control::vote_response_from_message(response).map_err(unreachable)
     }
 
@@ -145,8 +151,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = control::vote_request_to_message(&rpc);
         let response = self
-            .control(method::PRE_VOTE, &request, vote_timeout(&option))
-            .await?;
+            .ballot
+            .request_pre_vote(self.link.member, &request, vote_window(&option))
+            .await
+            .map_err(unreachable)?;
         control::vote_response_from_message(response).map_err(unreachable)
     }
 
@@ -184,7 +192,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     }
 }
 
-/// The timeout of a vote request. openraft only logs its own timeout, and keeps waiting.
-fn vote_timeout(option: &RPCOption) -> Duration {
+/// The time within which the votes of an election must be granted. See [`super::ballot`]. openraft
+/// only logs its own timeout, and keeps waiting.
+fn vote_window(option: &RPCOption) -> Duration {
     option.hard_ttl() * 49 / 50
 }

@@ -69,6 +69,16 @@ impl PeerLink {
         result
     }
 
+    /// Makes a control call that may time out although the connection works.
+    pub(crate) async fn control_without_reset(
+        &self,
+        method: u32,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
+        self.control.call(method, body, timeout).await
+    }
+
     pub(crate) fn progress_timeout(&self) -> Duration {
         self.dialer.progress_timeout(self.member)
     }
@@ -225,9 +235,10 @@ impl Peers {
         let leader = vote.leader_id.voted_for;
         let confirm = async |voter| {
             let link = self.link(voter);
-            // Bypass `PeerLink::control`, which resets the connection on a timeout: the voter may
-            // just have a slow disk.
-            let response = link.control.call(method, body.clone(), timeout).await;
+            // The voter may just have a slow disk.
+            let response = link
+                .control_without_reset(method, body.clone(), timeout)
+                .await;
             let response: peer::ConfirmLeaderResponse = control::decode(response.ok()?).ok()?;
             response.is_confirmed.then_some(voter)
         };
@@ -258,9 +269,8 @@ impl Peers {
         timeout: Duration,
     ) -> Result<ReadIndex, ReadIndexError> {
         let link = self.link(leader);
-        // Bypass `PeerLink::control`, which resets the connection on a timeout: the leader may just
-        // be distant or busy.
-        let response = link.control.call(method::READ_INDEX, Bytes::new(), timeout);
+        // The leader may just be distant or busy.
+        let response = link.control_without_reset(method::READ_INDEX, Bytes::new(), timeout);
         match response.await {
             Ok(body) => control::decode(body)
                 .map_err(|_| ReadIndexError::NoLeader)

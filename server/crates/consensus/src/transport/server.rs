@@ -179,6 +179,9 @@ impl PeerServer {
         let sender = identified.sender;
         match identified.channel {
             peer::Channel::Unspecified => {
+                // A member opens its standby connections as soon as it starts, so a leader need not
+                // wait out its backoff. Fails only when the core has stopped.
+                let _ = self.raft.trigger().reset_backoff([sender]).await;
                 if let Some(assigned) = self.wait_for_channel(identified.connection, sender).await {
                     self.serve_channel(assigned).await;
                 }
@@ -227,7 +230,16 @@ impl PeerServer {
                 self.leader_loss.on_connect(sender);
                 let raft = self.raft.clone();
                 let contact = self.contact.clone();
-                serve_appends(connection, raft, contact, &self.invariants, &self.recovery).await;
+                let leadership = &self.control.leadership;
+                serve_appends(
+                    connection,
+                    raft,
+                    contact,
+                    leadership,
+                    &self.invariants,
+                    &self.recovery,
+                )
+                .await;
                 self.leader_loss.on_disconnect(sender).await;
             }
             peer::Channel::Snapshot => self.snapshots.serve(sender, connection).await,

@@ -13,6 +13,7 @@ mod messages;
 mod network;
 mod one_member;
 mod simulated;
+mod slow_storage;
 mod snapshots;
 mod state_machine;
 mod three_members;

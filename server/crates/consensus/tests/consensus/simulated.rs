@@ -19,7 +19,7 @@ use metastore_raft_log::{LogIdentity, LogOptions, LogPosition, RaftLog, RealDisk
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -209,7 +209,7 @@ impl Listener for PipeListener {
     }
 }
 
-fn default_options() -> ConsensusOptions {
+pub fn default_options() -> ConsensusOptions {
     ConsensusOptions::new(CLUSTER, MemberId(0))
 }
 
@@ -221,10 +221,15 @@ fn frequent_snapshots() -> ConsensusOptions {
     }
 }
 
-struct SimulatedCluster {
-    members: BTreeMap<u64, Consensus>,
+pub struct SimulatedCluster {
+    pub members: BTreeMap<u64, Consensus>,
+    /// How long each member's log takes to write. Members without an entry write at once.
+    sync_times: BTreeMap<u64, Duration>,
+    /// Pauses each member's applies.
+    pub apply_pauses: BTreeMap<u64, watch::Sender<bool>>,
+    network: Arc<Network>,
     state_machines: BTreeMap<u64, Arc<TestStateMachine>>,
-    recoveries: BTreeMap<u64, Arc<Mutex<Option<Recovery>>>>,
+    pub recoveries: BTreeMap<u64, Arc<Mutex<Option<Recovery>>>>,
     pipes: Arc<PipeNetwork>,
     directory: tempfile::TempDir,
 }
@@ -232,8 +237,20 @@ struct SimulatedCluster {
 impl SimulatedCluster {
     /// Starts members 1 to 3 with this one-way latency.
     async fn start(options: ConsensusOptions, latency: Duration, seed: u64) -> Self {
+        Self::start_with_sync_times(options, latency, seed, BTreeMap::new()).await
+    }
+
+    pub async fn start_with_sync_times(
+        options: ConsensusOptions,
+        latency: Duration,
+        seed: u64,
+        sync_times: BTreeMap<u64, Duration>,
+    ) -> Self {
         let mut cluster = Self {
             members: BTreeMap::new(),
+            sync_times,
+            apply_pauses: BTreeMap::new(),
+            network: Arc::default(),
             state_machines: BTreeMap::new(),
             recoveries: BTreeMap::new(),
             pipes: Arc::new(PipeNetwork {
@@ -247,18 +264,26 @@ impl SimulatedCluster {
     }
 
     async fn start_members(&mut self, options: ConsensusOptions, seed: u64) {
-        let network = Arc::<Network>::default();
         for member_id in [1, 2, 3].map(MemberId) {
             let options = ConsensusOptions {
                 member_id,
                 random_seed: Some(seed),
                 ..options.clone()
             };
-            self.start_member(options, &network).await;
+            self.start_member(options).await;
         }
     }
 
-    async fn start_member(&mut self, options: ConsensusOptions, network: &Arc<Network>) {
+    /// Stops a member. After a crash, its address `refuses_connections`.
+    pub async fn stop_member(&mut self, member: u64, refuses_connections: bool) {
+        if refuses_connections {
+            self.pipes.listeners.lock().remove(&(member as u16));
+        }
+        self.members.remove(&member).unwrap().shutdown().await;
+    }
+
+    pub async fn start_member(&mut self, options: ConsensusOptions) {
+        let network = self.network.clone();
         let member = options.member_id.0;
         let port = member as u16;
         let (sender, receiver) = mpsc::unbounded_channel();
@@ -279,20 +304,23 @@ impl SimulatedCluster {
             segment_bytes: 64 * 1024,
             ..LogOptions::default()
         };
-        let log = RaftLog::open_inline(
-            Arc::new(RealDisk),
-            &directory.join("log"),
-            identity,
-            log_options,
-        )
-        .unwrap();
+        let path = directory.join("log");
+        let disk = Arc::new(RealDisk);
+        let mut log =
+            RaftLog::open_inline(disk.clone(), &path, identity, log_options.clone()).unwrap();
         bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
+        if let Some(sync_time) = self.sync_times.get(&member) {
+            log.close();
+            log = RaftLog::open_stepwise(disk, &path, identity, log_options).unwrap();
+            tokio::spawn(write_slowly(log.clone(), *sync_time));
+        }
 
         let state_machine = Arc::new(TestStateMachine::open(&directory.join("state_machine")));
         let recovery = self.recoveries.entry(member).or_default().clone();
         let consensus = Consensus::start_in_current_runtime(
             ConsensusOptions {
                 health: Some(recovery),
+                is_apply_paused: Some(self.apply_pauses.entry(member).or_default().subscribe()),
                 ..options
             },
             log,
@@ -313,7 +341,7 @@ impl SimulatedCluster {
     }
 
     /// Waits until all members agree on a leader.
-    async fn leader(&self) -> u64 {
+    pub async fn leader(&self) -> u64 {
         eventually("a leader", || {
             let leader = self.members[&1].leader()?;
             self.members
@@ -331,8 +359,22 @@ impl SimulatedCluster {
     }
 }
 
+/// Completes each write of the log after `sync_time`.
+async fn write_slowly(log: RaftLog, sync_time: Duration) {
+    loop {
+        if log.queued_bytes() == 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            continue;
+        }
+        tokio::time::sleep(sync_time).await;
+        if !log.step() {
+            return;
+        }
+    }
+}
+
 /// Starts a cluster without latency and commits one write. Returns the cluster and its leader.
-async fn start_with_leader(options: ConsensusOptions, seed: u64) -> (SimulatedCluster, u64) {
+pub async fn start_with_leader(options: ConsensusOptions, seed: u64) -> (SimulatedCluster, u64) {
     let cluster = SimulatedCluster::start(options, Duration::ZERO, seed).await;
     let leader = cluster.leader_after_first_write().await;
     (cluster, leader)
@@ -469,12 +511,8 @@ async fn measure_outage(seed: u64, refuses_connections: bool, latency: Duration)
         .propose("simulated".into())
         .await
         .unwrap();
-    if refuses_connections {
-        cluster.pipes.listeners.lock().remove(&(leader as u16));
-    }
     let stopped_at = Instant::now();
-    let old_leader = cluster.members.remove(&leader).unwrap();
-    old_leader.shutdown().await;
+    cluster.stop_member(leader, refuses_connections).await;
     eventually("another leader", || {
         let mut leaders = cluster.members.values().map(Consensus::leader);
         let first = leaders.next()??;

@@ -1,0 +1,122 @@
+//! Clusters whose syncs or applies are slow, in virtual time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use metastore_consensus::ConsensusOptions;
+use metastore_proto::MemberId;
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{eventually, wait_until, with_timeout};
+use super::simulated::{SimulatedCluster, default_options, start_with_leader};
+
+/// Starts members whose syncs take this many milliseconds.
+async fn start_with_syncs(milliseconds: [u64; 3], seed: u64) -> SimulatedCluster {
+    let sync_times: BTreeMap<_, _> = (1..).zip(milliseconds.map(Duration::from_millis)).collect();
+    SimulatedCluster::start_with_sync_times(default_options(), Duration::ZERO, seed, sync_times)
+        .await
+}
+
+/// Commits a write through whichever member becomes the leader, and returns that member.
+async fn write_within(cluster: &SimulatedCluster, limit: Duration, context: &str) -> u64 {
+    let write = async {
+        loop {
+            for (member, consensus) in &cluster.members {
+                if consensus.propose("write".into()).await.is_ok() {
+                    return *member;
+                }
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let leader = tokio::time::timeout(limit, write).await;
+    leader.unwrap_or_else(|_| panic!("no write within {limit:?}: {context}"))
+}
+
+/// etcd elects a leader if a sync takes less than two election timeouts.
+#[tokio::test(start_paused = true)]
+async fn a_leader_is_elected_and_replaced_on_slow_disks() {
+    let cases = [
+        ([1300, 1300, 1300], true),
+        ([1300, 1300, 1300], false),
+        ([2000, 2000, 2000], true),
+        ([10, 1900, 1900], true),
+        ([10, 10, 1900], false),
+    ];
+    for (seed, (syncs, has_crashed)) in (0..).zip(cases) {
+        let context = format!("syncs of {syncs:?} ms, random_seed = {seed}");
+        let limit = Duration::from_millis(20 * syncs[2]);
+        let mut cluster = start_with_syncs(syncs, seed).await;
+        let leader = write_within(&cluster, limit, &context).await;
+
+        cluster.stop_member(leader, has_crashed).await;
+        let stopped_at = Instant::now();
+        write_within(&cluster, limit, &context).await;
+        println!("{context}: the failover took {:?}", stopped_at.elapsed());
+
+        for consensus in cluster.members.values() {
+            consensus.shutdown().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_cannot_apply_keeps_its_quorum_alive() {
+    let (mut cluster, leader) = start_with_leader(default_options(), 1).await;
+    let paused = leader % 3 + 1;
+    cluster.stop_member(paused % 3 + 1, true).await;
+    cluster.apply_pauses[&paused].send_replace(true);
+    let consensus = &cluster.members[&leader];
+    let follower = &cluster.members[&paused];
+    let term = consensus.term();
+
+    // One commit at a time, because each takes a slot in the follower's queue.
+    for _ in 0..2200 {
+        let write = with_timeout("a write", consensus.propose("write".into()));
+        write.await.unwrap();
+    }
+    for _ in 0..12 {
+        let writes = (0..1000).map(|_| consensus.propose("write".into()));
+        with_timeout("writes", try_join_all(writes)).await.unwrap();
+    }
+    sleep(Duration::from_secs(5)).await;
+    assert!(consensus.is_leader());
+    assert_eq!(consensus.term(), term);
+    let queued = follower.committed_index().0 - follower.applied_index().0;
+    assert!((10_000..12_000).contains(&queued), "{queued}");
+
+    cluster.apply_pauses[&paused].send_replace(false);
+    wait_until("the follower has applied everything", || {
+        follower.applied_index() == consensus.applied_index()
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_returns_does_not_wait_for_the_leaders_backoff() {
+    let (mut cluster, leader) = start_with_leader(default_options(), 1).await;
+    let consensus = cluster.members[&leader].clone();
+    let follower = leader % 3 + 1;
+
+    // Return at different points of the backoff.
+    for downtime in [3000, 3170, 3340].map(Duration::from_millis) {
+        cluster.stop_member(follower, true).await;
+        let written = consensus.propose("write".into()).await.unwrap();
+        sleep(downtime).await;
+
+        let started_at = Instant::now();
+        let options = ConsensusOptions {
+            member_id: MemberId(follower),
+            random_seed: Some(1),
+            ..default_options()
+        };
+        cluster.start_member(options).await;
+        eventually("the follower has the write", || {
+            (cluster.members[&follower].log_state().last == Some(written)).then_some(())
+        })
+        .await;
+        let elapsed = started_at.elapsed();
+        assert!(elapsed < Duration::from_millis(100), "{elapsed:?}");
+    }
+}
