@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use metastore_consensus::state_machine::{
-    AppliedState, CommittedEntry, SnapshotFiles, StateMachine, StateMachineError,
+    AppliedState, CommittedEntry, Fork, SnapshotFiles, StateMachine, StateMachineError,
 };
 use metastore_data_directory::health::Health;
 use metastore_member::StateMachine as MemberStateMachine;
@@ -142,6 +142,18 @@ fn resolve_placeholder(directory: &Path) -> io::Result<()> {
 impl StateMachine for RecordingStateMachine {
     fn applied(&self) -> AppliedState {
         self.inner.applied()
+    }
+
+    fn history_marker(&self) -> Bytes {
+        self.inner.history_marker()
+    }
+
+    fn find_fork(&self, marker: &[u8]) -> Option<Fork> {
+        // No simulated fault may fork the history, so this would be a false alarm or a Raft bug.
+        let fork = self.inner.find_fork(marker)?;
+        let failure = format!("member {}: {fork}", self.member);
+        self.environment.failures.lock().push(failure);
+        Some(fork)
     }
 
     fn apply(

@@ -52,7 +52,7 @@ pub struct StoredMembership {
     pub membership: ::core::option::Option<Membership>,
 }
 /// First frame of a connection.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Hello {
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
@@ -65,6 +65,10 @@ pub struct Hello {
     pub target: u64,
     #[prost(enumeration = "Channel", tag = "5")]
     pub channel: i32,
+    /// The state machine's description of what the sender has applied. If empty, nothing is known. The
+    /// whole Hello must fit into 1024 bytes.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub history: ::prost::bytes::Bytes,
 }
 /// Response to Hello.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -79,6 +83,9 @@ pub struct Welcome {
     pub cluster_id: u64,
     #[prost(uint64, tag = "5")]
     pub member: u64,
+    /// As in Hello.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub history: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Entry {
@@ -477,6 +484,8 @@ pub enum Rejection {
     /// The sender was removed from the cluster.
     Removed = 4,
     Stopping = 5,
+    /// The members have applied different entries. Sent only in response to a Hello with a history.
+    History = 6,
 }
 impl Rejection {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -491,6 +500,7 @@ impl Rejection {
             Self::Target => "TARGET",
             Self::Removed => "REMOVED",
             Self::Stopping => "STOPPING",
+            Self::History => "HISTORY",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -502,6 +512,7 @@ impl Rejection {
             "TARGET" => Some(Self::Target),
             "REMOVED" => Some(Self::Removed),
             "STOPPING" => Some(Self::Stopping),
+            "HISTORY" => Some(Self::History),
             _ => None,
         }
     }

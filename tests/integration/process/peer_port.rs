@@ -37,6 +37,7 @@ fn hello(header: pb::ResponseHeader, sender: u64, channel: Channel) -> Hello {
         sender,
         target: header.member_id,
         channel: channel.into(),
+        ..Hello::default()
     }
 }
 

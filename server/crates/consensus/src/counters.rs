@@ -45,6 +45,8 @@ pub(crate) struct PeerCounters {
     pub(crate) replication_failures: AtomicU64,
     pub(crate) connect_failures: AtomicU64,
     is_dial_failing: AtomicBool,
+    /// A connection is usable only while this has the value that it had when it was opened.
+    connection_epoch: AtomicU64,
     round_trip_micros: AtomicU64,
     nearby_until: Mutex<Option<Instant>>,
     pub(crate) snapshots_sent: SnapshotTransferCounters,
@@ -115,6 +117,15 @@ impl Drop for SnapshotTransferGuard<'_> {
 }
 
 impl PeerCounters {
+    /// Makes all connections to and from the peer fail at their next frame.
+    pub(crate) fn break_connections(&self) {
+        self.connection_epoch.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn connection_epoch(&self) -> u64 {
+        self.connection_epoch.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn set_dial_failing(&self, is_failing: bool) {
         self.is_dial_failing.store(is_failing, Ordering::Relaxed);
     }
@@ -231,8 +242,8 @@ pub struct CounterValues {
     pub snapshots_sent: u64,
     /// Snapshots received completely.
     pub snapshots_received: u64,
-    /// Peer connections rejected because of a wrong cluster ID, a wrong target or a removed
-    /// sender.
+    /// Peer connections rejected because of a wrong cluster ID, a wrong target, a removed sender or
+    /// a forked history.
     pub connections_rejected: u64,
     /// Per-peer counters, by member ID.
     pub peers: BTreeMap<MemberId, PeerCounterValues>,

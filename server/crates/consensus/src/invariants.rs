@@ -20,7 +20,7 @@ use crate::entry_log::EntryLog;
 use crate::raft_types::{RaftVote, vote_from_message};
 use crate::recovery::StorageHealth;
 use crate::state_machine::{
-    AppliedState, CommittedEntry, SnapshotFiles, StateMachine, StateMachineError,
+    AppliedState, CommittedEntry, Fork, SnapshotFiles, StateMachine, StateMachineError,
 };
 
 /// Like `assert!`, but also stops the member. A plain panic would only kill one task.
@@ -355,6 +355,14 @@ impl StateMachine for Invariants {
 
     fn applied(&self) -> AppliedState {
         self.state_machine.applied()
+    }
+
+    fn history_marker(&self) -> Bytes {
+        self.state_machine.history_marker()
+    }
+
+    fn find_fork(&self, marker: &[u8]) -> Option<Fork> {
+        self.state_machine.find_fork(marker)
     }
 
     fn build_snapshot(&self) -> Result<SnapshotFiles, StateMachineError> {

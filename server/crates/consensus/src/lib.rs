@@ -29,6 +29,7 @@ mod election;
 mod entry_log;
 mod error;
 mod force;
+mod fork_guard;
 mod group_commit;
 mod heartbeat;
 mod invariants;

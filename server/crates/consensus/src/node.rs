@@ -14,6 +14,7 @@ use crate::election::run_election_timer;
 use crate::entry_log::EntryLog;
 use crate::error::StartError;
 use crate::force::{fast_forward_log, last_stored};
+use crate::fork_guard::ForkGuard;
 use crate::group_commit::{self, Proposal};
 use crate::heartbeat::Heartbeats;
 use crate::invariants::Invariants;
@@ -121,7 +122,10 @@ impl Node {
             options.election_timeout,
         ));
 
-        let dialer = new_dialer(&options, health, resolver, handler, connector, &counters);
+        let forks = Arc::new(ForkGuard::new(state_machine.clone(), counters.clone()));
+        let dialer = new_dialer(
+            &options, health, forks, resolver, handler, connector, &counters,
+        );
         let peers = Arc::new(Peers::new(dialer.clone(), Handle::current()));
 
         let (mut adapter, apply_thread) = start_state_machine_adapter(
@@ -212,6 +216,7 @@ impl Node {
         );
         self.spawn_group_commit(queue);
 
+        let forks = dialer.forks.clone();
         let server = Arc::new(self.peer_server(&options, dialer, invariants, contact.clone()));
         for listener in listeners {
             self.fatal
@@ -235,6 +240,7 @@ impl Node {
             peers: self.peers.clone(),
             fatal: self.fatal.clone(),
             recovery: self.recovery.clone(),
+            forks,
             log: self.log.clone(),
             single_member,
         };
@@ -435,6 +441,7 @@ fn check_for_gap(
 fn new_dialer(
     options: &ConsensusOptions,
     health: Arc<dyn StorageHealth>,
+    forks: Arc<ForkGuard>,
     resolver: Arc<dyn PeerResolver>,
     handler: Arc<dyn PeerHandler>,
     connector: Arc<dyn Connector>,
@@ -442,6 +449,7 @@ fn new_dialer(
 ) -> Arc<Dialer> {
     Arc::new(Dialer {
         health,
+        forks,
         identity: Identity {
             cluster_id: options.cluster_id,
             member_id: options.member_id.0,

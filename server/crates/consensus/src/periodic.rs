@@ -8,6 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::apply::{FatalReporter, RaftNode};
 use crate::entry_log::EntryLog;
+use crate::fork_guard::ForkGuard;
 use crate::heartbeat::Heartbeats;
 use crate::leadership::{ContactTracker, Leadership, Role};
 use crate::options::ConsensusOptions;
@@ -27,6 +28,7 @@ pub(crate) struct PeriodicWork {
     pub(crate) peers: Arc<Peers>,
     pub(crate) fatal: Arc<FatalReporter>,
     pub(crate) recovery: Arc<RecoveryGate>,
+    pub(crate) forks: Arc<ForkGuard>,
     pub(crate) log: Arc<dyn EntryLog>,
     /// See [`crate::apply::StateMachineAdapter::single_member`].
     pub(crate) single_member: Arc<AtomicBool>,
@@ -86,6 +88,7 @@ impl PeriodicWork {
             jobs.removal_probe.ping_if_isolated();
             self.recovery.finish_if_caught_up();
             self.confirm_recoveries();
+            self.forks.recheck();
         }
     }
 

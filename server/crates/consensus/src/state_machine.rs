@@ -58,6 +58,21 @@ pub struct SnapshotFiles {
 #[error("{0}")]
 pub struct StateMachineError(pub String);
 
+/// The maximum length of [`StateMachine::history_marker`], with which a handshake still fits into
+/// the first frame of a connection.
+pub const HISTORY_MARKER_BYTES_MAX: usize = 960;
+
+/// Proof that two members have applied different entries, although their cluster IDs are equal.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the members' histories have forked: {evidence}")]
+pub struct Fork {
+    /// How the histories differ.
+    pub evidence: String,
+    /// Whether the histories are known to have been one in the past. Otherwise a member ID does not
+    /// even name the same member in both.
+    pub has_common_past: bool,
+}
+
 /// A state machine of opaque commands.
 ///
 /// [`StateMachine::apply`] is never called concurrently. It receives every committed entry after
@@ -66,6 +81,19 @@ pub struct StateMachineError(pub String);
 pub trait StateMachine: Send + Sync + 'static {
     /// The last applied position and membership. Must not read from disk.
     fn applied(&self) -> AppliedState;
+
+    /// Describes the applied entries to other members, in up to [`HISTORY_MARKER_BYTES_MAX`] bytes.
+    /// Empty if there is nothing to tell. Must not block.
+    fn history_marker(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    /// Compares the applied entries with another member's [`StateMachine::history_marker`], which
+    /// may be empty or out of date. Returns a fork only if it is certain, because the members then
+    /// refuse each other. Must not block.
+    fn find_fork(&self, _marker: &[u8]) -> Option<Fork> {
+        None
+    }
 
     /// Applies entries in order. `memberships` holds the [`AppliedState::membership`] to store for
     /// each `EntryPayload::Membership` among them. Call each responder only when its entry's
@@ -95,8 +123,8 @@ pub trait StateMachine: Send + Sync + 'static {
     fn incoming_directory(&self) -> Result<PathBuf, StateMachineError>;
 
     /// Reads a received snapshot in full, and checks that it has the position and membership that
-    /// its sender announced. Called on a blocking thread. The default relies on the transfer's
-    /// checksums.
+    /// its sender announced, and is of the same history as the applied entries. Called on a
+    /// blocking thread. The default relies on the transfer's checksums.
     ///
     /// # Errors
     /// A [`StateMachineError`] rejects the snapshot. It is not fatal.

@@ -31,6 +31,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::applied_position::{self, APPLIED_KEY, decode_row};
 use crate::health::Health;
+use crate::lineage::Lineage;
 use crate::metadata_file;
 
 /// Marks a complete snapshot. It is the first file to go when a snapshot is removed.
@@ -234,6 +235,20 @@ impl EngineDirectory {
         directory: &Path,
         throttle: &mut metastore_store::Throttle<'_>,
     ) -> Result<AppliedState, EngineError> {
+        let (applied, _) = self.verify_with_lineage(directory, throttle)?;
+        Ok(applied)
+    }
+
+    /// Like [`Self::verify`], and also returns the snapshot's lineage. That is empty for the memory
+    /// engine's own snapshots.
+    ///
+    /// # Errors
+    /// As for [`Self::verify`].
+    pub fn verify_with_lineage(
+        &self,
+        directory: &Path,
+        throttle: &mut metastore_store::Throttle<'_>,
+    ) -> Result<(AppliedState, Lineage), EngineError> {
         let applied = self.kind.verify_checksums(directory, throttle)?;
 
         let engine: SharedEngine = match self.kind {
@@ -242,13 +257,13 @@ impl EngineDirectory {
                 Arc::new(MemoryEngine::open_checkpoint(directory)?)
             }
             // Loading the snapshot would double the member's memory.
-            EngineKind::Memory => return Ok(applied),
+            EngineKind::Memory => return Ok((applied, Lineage::default())),
         };
         metastore_store::verify(&*engine, throttle).map_err(|error| match error {
             EngineError::Decode(error) => EngineError::Corrupt(error.to_string()),
             error => error,
         })?;
-        Ok(applied)
+        Ok((applied, Lineage::read(&*engine)?))
     }
 
     /// Verifies the files of the live `engine`. Reads a checkpoint of it, to bypass the engine's

@@ -10,6 +10,7 @@
 //! <data-dir>/member/marker-<time>   detects mixed-in files        marker
 //! rows of the engine                applied index, member list    applied_position, members
 //!                                   the terms so far              term_history
+//!                                   the restored revision         lineage
 //! ```
 //!
 //! The last column names the modules. A generation is a numbered directory with one RocksDB
@@ -24,6 +25,7 @@ pub mod health;
 pub mod identity;
 pub mod ids;
 pub mod layout;
+pub mod lineage;
 pub mod log_limits;
 pub mod marker;
 pub mod members;

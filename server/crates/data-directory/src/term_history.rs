@@ -18,22 +18,36 @@ pub const TERM_HISTORY_KEY: &[u8] = b"server/terms";
 const TERMS_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-struct TermStart {
+pub(crate) struct TermStart {
     #[prost(uint64, tag = "1")]
-    term: u64,
+    pub(crate) term: u64,
     /// The first entry of the term that the store has applied.
     #[prost(uint64, tag = "2")]
-    index: u64,
+    pub(crate) index: u64,
     /// The random request ID of the term's first command.
     #[prost(fixed64, optional, tag = "3")]
-    fingerprint: Option<u64>,
+    pub(crate) fingerprint: Option<u64>,
+}
+
+impl TermStart {
+    pub(crate) const fn position(&self) -> LogPosition {
+        LogPosition {
+            term: Term(self.term),
+            index: LogIndex(self.index),
+        }
+    }
 }
 
 /// The latest terms of a store, oldest first.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct TermHistory {
     #[prost(message, repeated, tag = "1")]
-    terms: Vec<TermStart>,
+    pub(crate) terms: Vec<TermStart>,
+    /// Up to two terms that no longer fit into `terms`: the one with the log's first entry, and the
+    /// earliest with a fingerprint. They tell an old cluster from one that was restored from it.
+    /// The first release drops this field.
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) earliest: Vec<TermStart>,
 }
 
 impl TermHistory {
@@ -69,7 +83,11 @@ impl TermHistory {
         }
 
         if self.terms.len() >= TERMS_MAX {
-            self.terms.remove(0);
+            let oldest = self.terms.remove(0);
+            let has_fingerprint = self.earliest.iter().any(|kept| kept.fingerprint.is_some());
+            if !has_fingerprint && (oldest.index == 0 || oldest.fingerprint.is_some()) {
+                self.earliest.push(oldest);
+            }
         }
         self.terms.push(TermStart {
             term: position.term.0,
@@ -81,10 +99,12 @@ impl TermHistory {
 
     /// The first applied entry of each term.
     pub fn starts(&self) -> impl Iterator<Item = LogPosition> {
-        self.terms.iter().map(|start| LogPosition {
-            term: Term(start.term),
-            index: LogIndex(start.index),
-        })
+        self.terms.iter().map(TermStart::position)
+    }
+
+    /// Whether no term has been dropped to make room for later ones.
+    pub(crate) const fn is_complete(&self) -> bool {
+        self.terms.len() < TERMS_MAX
     }
 
     /// Whether this history, which ends at `end`, is the beginning of `later`. Returns `None` if
@@ -94,7 +114,7 @@ impl TermHistory {
             .terms
             .iter()
             .rfind(|start| start.fingerprint.is_some())?;
-        if later.terms.len() >= TERMS_MAX && later.terms[0].term > own.term {
+        if !later.is_complete() && later.terms[0].term > own.term {
             return None;
         }
 

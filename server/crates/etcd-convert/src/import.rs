@@ -22,6 +22,7 @@ use metastore_data_directory::applied_position::APPLIED_KEY;
 use metastore_data_directory::engines::{EngineDirectory, EngineKind};
 use metastore_data_directory::identity::Identity;
 use metastore_data_directory::layout::LOG_DIRECTORY;
+use metastore_data_directory::lineage::{self, RESTORED_REVISION_KEY};
 use metastore_data_directory::members::MemberList;
 use metastore_data_directory::{applied_position, identity as identity_file, marker, members};
 use metastore_proto::{LogIndex, MemberId, Term, authpb, peer};
@@ -326,6 +327,11 @@ fn copy_buckets(
         compact_revision,
         finished_compact_revision: compact_revisions.finished,
     };
+    // No leader is elected in the first term, so all members must begin it with the same data.
+    if member.position.term == Term(1) {
+        let row = lineage::restored_revision_row(revisions.revision);
+        importer.row(Table::Meta, Bytes::from_static(RESTORED_REVISION_KEY), row);
+    }
     importer.finish(revisions)?;
     Ok(revisions)
 }

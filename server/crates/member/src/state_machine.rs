@@ -12,11 +12,12 @@ use std::time::Instant;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use metastore_consensus::state_machine::{
-    self, AppliedState, CommittedEntry, EntryPayload, LogPosition, Responder, SnapshotFiles,
+    self, AppliedState, CommittedEntry, EntryPayload, Fork, LogPosition, Responder, SnapshotFiles,
     StateMachineError,
 };
 use metastore_data_directory::applied_position::{self, APPLIED_KEY};
 use metastore_data_directory::engines::EngineDirectory;
+use metastore_data_directory::lineage::Lineage;
 use metastore_data_directory::members::MemberList;
 use metastore_data_directory::term_history::{TERM_HISTORY_KEY, TermHistory};
 use metastore_keyspace::State;
@@ -45,6 +46,10 @@ pub struct StateMachine {
     /// The entry that is being applied, counted from 1, for the message of a panic.
     current_entry: AtomicU64,
     terms: Mutex<TermHistory>,
+    /// As of the last change to `terms`, which is locked for as long as a batch takes.
+    lineage: ArcSwap<Lineage>,
+    /// The lineage of the latest snapshot that was received and verified.
+    incoming_lineage: Mutex<Lineage>,
     engines: EngineDirectory,
     /// The snapshot for followers that need entries already purged from the log.
     snapshot: Mutex<Option<SnapshotFiles>>,
@@ -177,6 +182,8 @@ impl StateMachine {
             applied: ArcSwap::from_pointee(applied_position::read(&reader)?),
             current_entry: AtomicU64::new(0),
             terms: Mutex::new(TermHistory::read(&*reader.engine())?),
+            lineage: ArcSwap::from_pointee(Lineage::read(&*reader.engine())?),
+            incoming_lineage: Mutex::default(),
             engines,
             snapshot: Mutex::new(snapshot),
             member_list: Arc::new(SharedMemberList::new(MemberList::load(&reader)?)),
@@ -291,9 +298,13 @@ impl StateMachine {
             let key = Bytes::from_static(TERM_HISTORY_KEY);
             batch.applier().put_row(Table::Meta, key, terms.to_row());
         }
-        drop(terms);
 
         let written_batch = batch.commit()?;
+        if has_new_term {
+            let lineage = self.lineage.load().with_terms(&terms, state.position);
+            self.lineage.store(Arc::new(lineage));
+        }
+        drop(terms);
         self.applied.store(Arc::new(state));
         written_batch.publish();
 
@@ -353,13 +364,28 @@ impl StateMachine {
         }
     }
 
+    fn lineage(&self) -> Lineage {
+        let end = self.applied.load().position;
+        Lineage::clone(&self.lineage.load()).ending_at(end)
+    }
+
     fn install(&self, directory: &Path) -> Result<(), EngineError> {
+        // This member may have applied further entries since it verified the snapshot.
+        let incoming = std::mem::take(&mut *self.incoming_lineage.lock());
+        if let Some(fork) = self.lineage().find_fork(&incoming) {
+            return Err(EngineError::Storage(format!(
+                "cannot install a snapshot: {fork}"
+            )));
+        }
+
         let (engine, snapshot) = self.engines.install(directory, self.engine())?;
         self.retain_newer_snapshot(snapshot);
         self.keyspace.replace(engine)?;
         let reader = self.keyspace.reader();
         self.member_list.replace(MemberList::load(&reader)?);
         *self.terms.lock() = TermHistory::read(&*reader.engine())?;
+        self.lineage
+            .store(Arc::new(Lineage::read(&*reader.engine())?));
         self.applied
             .store(Arc::new(applied_position::read(&reader)?));
 
@@ -389,6 +415,14 @@ fn observe_apply(
 impl state_machine::StateMachine for StateMachine {
     fn applied(&self) -> AppliedState {
         AppliedState::clone(&self.applied.load())
+    }
+
+    fn history_marker(&self) -> Bytes {
+        self.lineage().into_marker()
+    }
+
+    fn find_fork(&self, marker: &[u8]) -> Option<Fork> {
+        self.lineage().find_fork(&Lineage::from_marker(marker))
     }
 
     fn apply(
@@ -442,9 +476,16 @@ impl state_machine::StateMachine for StateMachine {
         directory: &Path,
         announced: &AppliedState,
     ) -> Result<(), StateMachineError> {
-        let reason = match self.engines.verify(directory, &mut |_| Ok(())) {
-            Ok(actual) if actual == *announced => return Ok(()),
-            Ok(actual) => format!(
+        let reason = match self.engines.verify_with_lineage(directory, &mut |_| Ok(())) {
+            // A member of the first release sends no marker, so the handshake may have missed a fork.
+            Ok((actual, lineage)) if actual == *announced => {
+                let Some(fork) = self.lineage().find_fork(&lineage) else {
+                    *self.incoming_lineage.lock() = lineage;
+                    return Ok(());
+                };
+                fork.to_string()
+            }
+            Ok((actual, _)) => format!(
                 "the snapshot's applied state is {actual:?}, but its sender announced {announced:?}"
             ),
             Err(EngineError::Corrupt(reason)) => reason,

@@ -24,6 +24,7 @@ use super::frame::{Connection, MAGIC, PROTOCOL_VERSION, split};
 use super::reverse::ReversePool;
 use crate::counters::Counters;
 use crate::error::PeerError;
+use crate::fork_guard::ForkGuard;
 use crate::peers::{PeerAddress, PeerHandler, PeerResolver};
 use crate::recovery::StorageHealth;
 
@@ -88,6 +89,7 @@ impl DialError {
 pub(crate) struct Dialer {
     pub(crate) health: Arc<dyn StorageHealth>,
     pub(crate) identity: Identity,
+    pub(crate) forks: Arc<ForkGuard>,
     pub(crate) resolver: Arc<dyn PeerResolver>,
     pub(crate) handler: Arc<dyn PeerHandler>,
     pub(crate) connector: Arc<dyn Connector>,
@@ -408,6 +410,7 @@ impl Dialer {
             sender: self.identity.member_id,
             target: member,
             channel: channel.into(),
+            history: self.forks.marker(),
         });
         writer.flush_within(timeout).await.map_err(unreachable)?;
         let welcome: peer::Welcome = reader.next_within(timeout).await.map_err(unreachable)?;
@@ -421,12 +424,16 @@ impl Dialer {
         address: &str,
         welcome: &peer::Welcome,
     ) -> Result<(), DialError> {
+        let is_member = welcome.member == member && welcome.cluster_id == self.identity.cluster_id;
+        if is_member
+            && let Some(fork) = self.forks.check(member, &welcome.history)
+            && !(welcome.rejection() == peer::Rejection::Removed && fork.has_common_past)
+        {
+            return Err(DialError::Unreachable(fork.to_string()));
+        }
+
         match welcome.rejection() {
-            peer::Rejection::Accepted
-                if welcome.member == member && welcome.cluster_id == self.identity.cluster_id =>
-            {
-                Ok(())
-            }
+            peer::Rejection::Accepted if is_member => Ok(()),
             peer::Rejection::Removed => {
                 tracing::error!(
                     peer = format_args!("{member:x}"),

@@ -85,6 +85,8 @@ pub(crate) async fn next_with_keepalive<S: Stream + Unpin>(
 /// Splits a byte stream into frames.
 pub struct FrameDecoder {
     counters: Arc<PeerCounters>,
+    /// See [`PeerCounters::break_connections`].
+    epoch: u64,
     message_bytes_max: usize,
 }
 
@@ -92,6 +94,7 @@ impl Default for FrameDecoder {
     fn default() -> Self {
         Self {
             counters: Arc::default(),
+            epoch: 0,
             message_bytes_max: MESSAGE_BYTES_MAX,
         }
     }
@@ -104,6 +107,9 @@ impl Decoder for FrameDecoder {
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
         if buffer.len() < HEADER_BYTES {
             return Ok(None);
+        }
+        if self.epoch != self.counters.connection_epoch() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
         }
         let mut header = &buffer[..HEADER_BYTES];
         let length = header.get_u32_le() as usize;
@@ -173,7 +179,9 @@ impl FrameReader {
 
     /// Attributes further traffic to a peer's counters.
     pub(crate) fn set_counters(&mut self, counters: Arc<PeerCounters>) {
-        self.frames.decoder_mut().counters = counters;
+        let decoder = self.frames.decoder_mut();
+        decoder.epoch = counters.connection_epoch();
+        decoder.counters = counters;
     }
 
     /// Like [`Self::next`], but fails on EOF or after `timeout`.
@@ -300,6 +308,7 @@ pub(crate) fn split(stream: BoxedStream, counters: Arc<PeerCounters>) -> Connect
                 reader,
                 FrameDecoder {
                     counters: counters.clone(),
+                    epoch: counters.connection_epoch(),
                     ..FrameDecoder::default()
                 },
             ),

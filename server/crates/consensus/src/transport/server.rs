@@ -98,6 +98,10 @@ impl PeerServer {
         } = connection;
         let hello = reader.read_hello(NEGOTIATION_TIMEOUT).await.ok()?;
         self.respond_to_hello(&hello, &mut writer).await?;
+        // The connection would outlive a fork that was found while the response was being sent.
+        if self.dialer.forks.has_forked(hello.sender) {
+            return None;
+        }
         let counters = self.dialer.counters.peer(hello.sender);
         reader.set_counters(counters.clone());
         writer.set_counters(counters);
@@ -134,6 +138,7 @@ impl PeerServer {
             protocol: PROTOCOL_VERSION,
             cluster_id: self.dialer.identity.cluster_id,
             member: self.dialer.identity.member_id,
+            history: self.dialer.forks.marker(),
         });
         writer.flush_within(NEGOTIATION_TIMEOUT).await.ok()?;
 
@@ -148,6 +153,7 @@ impl PeerServer {
     /// of date.
     fn validate_hello(&self, hello: &peer::Hello) -> (peer::Rejection, String) {
         let identity = self.dialer.identity;
+        let is_removed = self.dialer.resolver.is_removed(MemberId(hello.sender));
         if hello.protocol != PROTOCOL_VERSION {
             let reason =
                 format!("the dialed member uses version {PROTOCOL_VERSION} of the peer protocol");
@@ -158,7 +164,13 @@ impl PeerServer {
                 identity.cluster_id
             );
             (peer::Rejection::Cluster, reason)
-        } else if self.dialer.resolver.is_removed(MemberId(hello.sender)) {
+        } else if let Some(fork) = self.dialer.forks.check(hello.sender, &hello.history)
+            // `--force-new-cluster` forks the history and removes the other members, which should
+            // exit. But a restore gives its members IDs that the old cluster may have removed.
+            && !(is_removed && fork.has_common_past)
+        {
+            (peer::Rejection::History, fork.to_string())
+        } else if is_removed {
             let reason = format!("member {:x} was removed", hello.sender);
             (peer::Rejection::Removed, reason)
         } else if hello.target != identity.member_id {

@@ -272,8 +272,9 @@ impl SnapshotService {
                 tracing::error!(
                     sender = format_args!("{sender:x}"),
                     %error,
-                    "rejected a corrupt snapshot; the sender is now checking its own store with \
-                     a scrub; if the scrub finds no corruption, replace this member's disk"
+                    "rejected a corrupt snapshot, or one of another history; the sender is now \
+                     checking its own store with a scrub; if the error is about corruption and the \
+                     scrub finds none, replace this member's disk"
                 );
                 peer::snapshot_response::Result::Corrupt(error.to_string())
             }

@@ -25,6 +25,7 @@ fn hello() -> peer::Hello {
         sender: 1,
         target: 2,
         channel: peer::Channel::Append.into(),
+        history: "history".into(),
     }
 }
 
