@@ -24,6 +24,9 @@ use crate::repair_rule::{LogCondition, Observation, Obstacle, Situation, Stage, 
 
 const FILE_NAME: &str = "health.json";
 
+/// How [`metastore_store::verify`] reports derived tables that disagree with the key history.
+const INCONSISTENT_STORE: &str = "the store is inconsistent";
+
 /// The maximum number of repairs that a member starts within [`REPAIR_WINDOW_SECONDS`].
 const REPAIRS_MAX: usize = 3;
 const REPAIR_WINDOW_SECONDS: u64 = 60 * 60;
@@ -50,6 +53,14 @@ pub struct Corruption {
     restart: Option<Restart>,
     /// Whether a process that started after the detection has failed too.
     has_failed_after_restart: bool,
+}
+
+impl Corruption {
+    /// Whether reads may return wrong values, rather than fail. The kind cannot tell: it is
+    /// persisted, and earlier releases must be able to read it.
+    pub fn yields_wrong_data(&self) -> bool {
+        self.kind == CorruptionKind::Hash || self.reason.contains(INCONSISTENT_STORE)
+    }
 }
 
 /// RocksDB reports `EIO` only as text.

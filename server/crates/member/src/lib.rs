@@ -29,6 +29,7 @@ mod slow_member;
 pub mod state_machine;
 mod status;
 pub mod tasks;
+mod wrong_data;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -138,11 +139,13 @@ pub struct Member {
     pub ready: tokio::sync::watch::Sender<bool>,
     /// Changes when the leader announces this member's removal. The removal may still fail.
     pub removal_announced: tokio::sync::watch::Sender<()>,
-    /// Set while this member's storage is stalled. The member does not serve clients during that
-    /// time.
+    /// Set while this member's storage is stalled, or would return wrong data. The member does not
+    /// serve clients during that time.
     pub storage_stall: tokio::sync::watch::Sender<Option<StorageStall>>,
     /// The evidence, while the peers wait much longer for this member than for each other.
     peer_delay: parking_lot::Mutex<Option<String>>,
+    /// The problem, while this member's store would return wrong data and another voter's would not.
+    wrong_data: parking_lot::Mutex<Option<String>>,
     /// The connected history archivers.
     pub archivers: archivers::Archivers,
 }
@@ -193,6 +196,7 @@ impl Member {
             removal_announced: tokio::sync::watch::Sender::default(),
             storage_stall: tokio::sync::watch::Sender::default(),
             peer_delay: parking_lot::Mutex::default(),
+            wrong_data: parking_lot::Mutex::default(),
             archivers: archivers::Archivers::default(),
         }
     }

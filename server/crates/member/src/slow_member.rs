@@ -26,7 +26,8 @@ use crate::{Member, recent};
 /// The maximum number of targets that a [`Lag`] remembers.
 const TARGETS_MAX: usize = 64;
 
-/// A storage stall: the member has stopped serving clients, because it is waiting for its storage.
+/// A storage stall: the member has stopped serving clients, because it is waiting for its storage
+/// or for the repair of wrong data.
 #[derive(Clone, Debug)]
 pub struct StorageStall {
     /// When the member stopped serving clients.
@@ -202,11 +203,17 @@ fn publish(member: &Member, verdict: &Verdict) {
     }
 
     let was_stalled = member.storage_stall.borrow().is_some();
-    match (was_stalled, &verdict.storage_stall) {
-        (false, Some(evidence)) => {
+    let stall = verdict
+        .storage_stall
+        .clone()
+        .map(|evidence| ("storage has stalled", evidence));
+    let wrong_data = member.wrong_data.lock().clone();
+    let wrong_data = wrong_data.map(|evidence| ("store has wrong data", evidence));
+    match (was_stalled, stall.or(wrong_data)) {
+        (false, Some((cause, evidence))) => {
             let text = format!(
-                "cannot serve clients because its storage has stalled, and is disconnecting them \
-                 so that they use other members: {evidence}"
+                "cannot serve clients because its {cause}, and is disconnecting them so that they \
+                 use other members: {evidence}"
             );
             announce(Level::Error, text);
             member.storage_stall.send_replace(Some(StorageStall {

@@ -23,7 +23,7 @@ use metastore_telemetry::metrics::{METRICS, process};
 use metastore_telemetry::recent::event;
 
 use crate::cluster::{changes, versions};
-use crate::{Member, corruption, defragment, durability, recent, scrub, slow_member};
+use crate::{Member, corruption, defragment, durability, recent, scrub, slow_member, wrong_data};
 
 /// How often the leader checks for expired leases, as in etcd.
 const LEASE_TICK: Duration = Duration::from_millis(500);
@@ -62,6 +62,7 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
         defragment::replace_oversized_snapshots(clone_member()).boxed(),
         durability::flush_periodically(clone_member()).boxed(),
         durability::monitor_log_files(clone_member()).boxed(),
+        wrong_data::monitor(clone_member()).boxed(),
         scrub::run(clone_member()).boxed(),
         scrub::clean_up_after_repair(clone_member()).boxed(),
         corruption::check_self_periodically(clone_member()).boxed(),
