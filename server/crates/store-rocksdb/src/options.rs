@@ -82,6 +82,10 @@ const INFO_LOG_FILES: usize = 4;
 /// removes the garbage instead.
 const NO_REWRITE_AFTER_A_VIEW: &str = "bottommost_file_compaction_delay=4294967295";
 
+/// btrfs never frees the space that RocksDB preallocates beyond the end of a file. The `rocksdb`
+/// crate has no setter for this option.
+const NO_PREALLOCATION: &str = "allow_fallocate=false";
+
 const KIBIBYTE: usize = 1024;
 const MEBIBYTE: usize = 1024 * KIBIBYTE;
 
@@ -143,7 +147,9 @@ impl RocksDbOptions {
         );
         let jobs = i32::try_from(self.background_jobs.max(1)).unwrap_or(i32::MAX);
 
-        let mut database = Options::default();
+        let mut database = Options::default()
+            .get_options_from_string(NO_PREALLOCATION)
+            .expect("RocksDB has this option");
         database.set_write_buffer_manager(&write_buffers);
         // Without a WAL, atomic flush keeps the column families consistent, so that the applied
         // position in `meta` describes all of them.
