@@ -11,6 +11,7 @@ use metastore_data_directory::engines::{EngineDirectory, EngineKind};
 use metastore_data_directory::health::Health;
 use metastore_data_directory::identity::Identity;
 use metastore_data_directory::layout;
+use metastore_data_directory::log_limits::LogLimits;
 use metastore_data_directory::repair::Storage;
 use metastore_keyspace::auto_compaction::AutoCompaction;
 use metastore_keyspace::{Keyspace, KeyspaceOptions, State, StateOptions};
@@ -57,9 +58,6 @@ pub fn lease_ttl_min(config: &Config) -> i64 {
     metastore_lease::minimum_ttl_seconds(config.heartbeat_interval, config.election_timeout)
 }
 
-/// The Raft log may use 1/16 of its file system's capacity, unless a follower is catching up.
-const LOG_VOLUME_DIVISOR: u64 = 16;
-
 /// Builds the Raft options.
 pub fn consensus_options(
     config: &Config,
@@ -94,11 +92,7 @@ pub fn consensus_options(
         Engine::RocksDb => ROCKSDB_SNAPSHOT_LOG_BYTES,
     };
 
-    let log_directory = config.wal_dir.as_ref().unwrap_or(&config.data_dir);
-    if let Ok(volume) = rustix::fs::statvfs(log_directory) {
-        let share = volume.f_blocks * volume.f_frsize / LOG_VOLUME_DIVISOR;
-        options.log_bytes_max = options.log_bytes_max.min(share);
-    }
+    options.log_bytes_max = LogLimits::for_directory(&log_directory(config)).log_bytes_max;
     options
 }
 
@@ -146,6 +140,7 @@ pub fn storage(config: &Config, identity: &Identity, health: &Arc<Health>) -> St
             member_id: identity.member_id,
         },
         log_options: LogOptions {
+            segment_bytes: LogLimits::for_directory(&log_directory(config)).segment_bytes,
             observer: Some(Arc::new(LogObserver)),
             ..LogOptions::default()
         },

@@ -361,8 +361,8 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
             .defragment(defragment)
             .await
             .unwrap_err();
-        // This put fits into the WAL's preallocated space.
-        member.client().put("small", "1").await.unwrap();
+        let timeout = Duration::from_secs(10);
+        wait_for_rejected_put(&member.client(), "space exceeded", timeout).await;
         member.kill();
         member.restart().await;
 
@@ -370,7 +370,6 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
         // remaining space.
         fill(30 << 20).unwrap();
         let mut client = member.client();
-        let timeout = Duration::from_secs(10);
         wait_for_rejected_put(&client, "space exceeded", timeout).await;
         let delete_all = pb::DeleteRangeRequest {
             key: "k".into(),

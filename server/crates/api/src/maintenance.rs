@@ -146,7 +146,8 @@ pub async fn snapshot(
         .snapshot_storage_version();
     let wants_revision = call.headers.contains_key(SNAPSHOT_REVISION_KEY);
     let header = wants_revision.then(|| call.keyspace().header());
-    Ok(snapshot_stream(engine, version, header, permit).boxed())
+    let must_end = call.member().end_downloads.subscribe();
+    Ok(snapshot_stream(engine, version, header, permit, must_end).boxed())
 }
 
 pub async fn move_leader(

@@ -16,7 +16,7 @@ use metastore_proto::human_bytes;
 use metastore_store::engine::SharedEngine;
 use metastore_telemetry::metrics::METRICS;
 use sha2::{Digest, Sha256};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -33,7 +33,7 @@ const BATCH_MESSAGES: usize = 8;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Streams a snapshot of the engine's current state, labelled with this storage version. Dropping
-/// the stream cancels the export.
+/// the stream cancels the export, and so does a change of `must_end`.
 ///
 /// If there is a `header`, the stream begins with a message that has this header, with the
 /// snapshot's revision.
@@ -42,6 +42,7 @@ pub fn snapshot_stream(
     storage_version: String,
     header: Option<ResponseHeader>,
     permit: Permit,
+    must_end: watch::Receiver<()>,
 ) -> impl Stream<Item = Result<SnapshotResponse, Status>> {
     let (messages, stream) = mpsc::channel(1);
     let is_complete = Arc::new(AtomicBool::new(false));
@@ -49,7 +50,7 @@ pub fn snapshot_stream(
 
     // A slow client blocks the export, so the export must not run on a runtime thread.
     tokio::task::spawn_blocking(move || {
-        let mut sender = Sender::new(messages, storage_version, header, permit);
+        let mut sender = Sender::new(messages, storage_version, header, permit, must_end);
         match export(&engine, &mut sender) {
             Ok(()) => is_complete.store(sender.finish(), Ordering::Release),
             Err(error) if error.is_disconnected() => {
@@ -85,6 +86,7 @@ struct Sender {
     /// The header of the first message, until it has been sent.
     header: Option<ResponseHeader>,
     permit: Permit,
+    must_end: watch::Receiver<()>,
 }
 
 impl Sender {
@@ -93,6 +95,7 @@ impl Sender {
         storage_version: String,
         header: Option<ResponseHeader>,
         permit: Permit,
+        must_end: watch::Receiver<()>,
     ) -> Self {
         Self {
             messages,
@@ -106,6 +109,7 @@ impl Sender {
             storage_version,
             header,
             permit,
+            must_end,
         }
     }
 
@@ -135,11 +139,16 @@ impl Sender {
     }
 
     /// Fails if the client is gone, or if it has stopped reading while another client is waiting to
-    /// download a snapshot.
-    async fn send_batch(&self, batch: Batch) -> io::Result<()> {
+    /// download a snapshot, or if the download is filling the disk.
+    async fn send_batch(&mut self, batch: Batch) -> io::Result<()> {
         let mut send = pin!(self.messages.send(batch));
         loop {
-            match tokio::time::timeout(STALL_TIMEOUT, &mut send).await {
+            let sent = tokio::select! {
+                biased;
+                Ok(()) = self.must_end.changed() => return Err(io::ErrorKind::BrokenPipe.into()),
+                sent = tokio::time::timeout(STALL_TIMEOUT, &mut send) => sent,
+            };
+            match sent {
                 Ok(Ok(())) => return Ok(()),
                 Err(_) if !self.permit.is_contended() => {}
                 Ok(Err(_)) | Err(_) => return Err(io::ErrorKind::BrokenPipe.into()),
@@ -180,7 +189,7 @@ impl Sender {
         was_sent
     }
 
-    fn fail(self, reason: &str) {
+    fn fail(mut self, reason: &str) {
         tracing::warn!(error = reason, "failed to export the database");
         let failure = self.send_batch(vec![Err(Status::unknown(reason.to_owned()))]);
         // The client may already be gone.

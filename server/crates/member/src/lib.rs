@@ -26,6 +26,7 @@ pub mod repair;
 pub mod reserve;
 pub mod scrub;
 mod slow_member;
+mod space_gauge;
 pub mod state_machine;
 mod status;
 pub mod tasks;
@@ -146,6 +147,9 @@ pub struct Member {
     peer_delay: parking_lot::Mutex<Option<String>>,
     /// The problem, while this member's store would return wrong data and another voter's would not.
     wrong_data: parking_lot::Mutex<Option<String>>,
+    /// Changes when the snapshot downloads must end, because the old data that they hold on to is
+    /// filling the disk. Each download holds a receiver for as long as it reads the store.
+    pub end_downloads: tokio::sync::watch::Sender<()>,
     /// The connected history archivers.
     pub archivers: archivers::Archivers,
 }
@@ -197,6 +201,7 @@ impl Member {
             storage_stall: tokio::sync::watch::Sender::default(),
             peer_delay: parking_lot::Mutex::default(),
             wrong_data: parking_lot::Mutex::default(),
+            end_downloads: tokio::sync::watch::Sender::default(),
             archivers: archivers::Archivers::default(),
         }
     }

@@ -1,7 +1,8 @@
 //! Reserved disk space, so that a member with a full disk can still restart, delete and compact.
 //!
-//! The reserve is a preallocated file that is deleted at startup if the disk is full. Until the
-//! reserve can be recreated, puts may be rejected so that clients do not use up the freed space.
+//! The reserve is a preallocated file that is deleted at startup if the disk is full. Puts are
+//! rejected while the disk is nearly full, so that clients neither fill it nor use up the freed
+//! space.
 //!
 //! The file is created only when space runs short, or every copy of a data directory would include
 //! it. It is not deleted while the member runs, because another process that is filling the disk
@@ -9,17 +10,21 @@
 //! writes even if the other members form a quorum, and would outlast its cause.
 
 use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
 use futures::future::join_all;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::Member;
+use crate::space_gauge::{POLL_INTERVAL_MAX, Reading, Shortage, SpaceGauge};
 use crate::status::DISK_IS_LOW;
 
 const FILE_NAME: &str = "reserve";
@@ -29,8 +34,11 @@ pub(crate) const HEADROOM_BYTES: u64 = 128 << 20;
 /// With more free disk space than this, the reserve file is not created: it would only enlarge
 /// copies of the data directory.
 const AMPLE_FREE_BYTES: u64 = 4 << 30;
-/// How often the free space is checked.
-const INTERVAL: Duration = Duration::from_millis(250);
+/// A reserve that has to be written is synced after this many bytes, so that a sync of the Raft log
+/// never queues behind more.
+const FILL_CHUNK_BYTES: u64 = 4 << 20;
+/// How long puts are rejected for the sake of snapshot downloads, before those are ended instead.
+const DOWNLOAD_GRACE: Duration = Duration::from_secs(15);
 
 /// Returns the bytes that this process can still write, and the intended size of the reserve.
 pub(crate) fn free_and_reserve_bytes(directory: &Path) -> io::Result<(u64, u64)> {
@@ -60,59 +68,124 @@ pub fn release_if_needed(member_directory: &Path) {
     }
 }
 
-/// Creates the reserve if it is needed and fits. Returns whether the disk is nearly full and has no
-/// reserve.
-fn replenish(member_directory: &Path) -> io::Result<bool> {
-    let path = member_directory.join(FILE_NAME);
-    // A crash may have left an empty file.
-    if fs::metadata(&path).is_ok_and(|file| file.len() > 0) {
-        return Ok(false);
-    }
-    let (free, reserve_bytes) = free_and_reserve_bytes(member_directory)?;
-    if (reserve_bytes + HEADROOM_BYTES..AMPLE_FREE_BYTES).contains(&free) {
-        fallocate(
-            File::create(&path)?,
-            FallocateFlags::empty(),
-            0,
-            reserve_bytes,
-        )?;
-    }
-    Ok(free < reserve_bytes / 4 * 3)
+/// The reserve file of a running member.
+struct Reserve {
+    path: PathBuf,
+    /// Whether this process has seen to it that the file occupies its space. ZFS reports the space
+    /// of written data only seconds later, so the file is not measured again.
+    is_allocated: bool,
+    /// Set after a failure. Retrying would fill the disk and free it again all the time.
+    has_failed: bool,
 }
 
-/// Calls [`replenish`] periodically, and publishes its result for as long as anybody listens. This
+impl Reserve {
+    fn new(member_directory: &Path) -> Self {
+        Self {
+            path: member_directory.join(FILE_NAME),
+            is_allocated: false,
+            has_failed: false,
+        }
+    }
+
+    /// Creates the reserve if it is needed and fits.
+    fn replenish(&mut self, free: u64, reserve_bytes: u64) {
+        let file = fs::metadata(&self.path);
+        self.is_allocated = file.is_ok_and(|file| self.is_allocated || occupies_its_space(&file));
+        let is_due = (reserve_bytes + HEADROOM_BYTES..AMPLE_FREE_BYTES).contains(&free);
+        self.has_failed &= is_due;
+        if self.is_allocated || self.has_failed || !is_due {
+            return;
+        }
+
+        let result = allocate(&self.path, reserve_bytes);
+        self.is_allocated = result.is_ok();
+        self.has_failed = result.is_err();
+        if let Err(error) = result {
+            tracing::warn!(
+                %error,
+                "cannot create the reserve file, which sets disk space aside; without it, this \
+                 member may be unable to start if the disk fills up"
+            );
+        }
+    }
+}
+
+/// A crash may leave an empty file, and on ZFS `fallocate` succeeds without allocating anything.
+fn occupies_its_space(file: &fs::Metadata) -> bool {
+    file.len() > 0 && file.blocks() * 512 >= file.len()
+}
+
+fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    let is_preallocated = fallocate(&file, FallocateFlags::empty(), 0, bytes).is_ok();
+    if is_preallocated && occupies_its_space(&file.metadata()?) {
+        return Ok(());
+    }
+    fill(&mut file, bytes)
+}
+
+/// Writes random bytes, which a file system can neither compress nor deduplicate.
+fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
+    let mut random = File::open("/dev/urandom")?.take(bytes);
+    for _ in 0..bytes.div_ceil(FILL_CHUNK_BYTES) {
+        io::copy(&mut random.by_ref().take(FILL_CHUNK_BYTES), file)?;
+        file.sync_data()?;
+    }
+    Ok(())
+}
+
+/// Maintains the reserve, and publishes any shortage of space for as long as anybody listens. This
 /// runs on a dedicated thread, where each check costs one thread wakeup instead of four.
-fn watch_disk(member_directory: &Path, is_low: &watch::Sender<bool>) {
-    let mut has_warned = false;
-    while !is_low.is_closed() {
-        let now = replenish(member_directory).unwrap_or_else(|error| {
-            if !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!(
-                    %error,
-                    "cannot create the reserve file, which sets disk space aside; without it, \
-                     this member may be unable to start if the disk fills up"
-                );
-            }
-            false
+fn watch_disk(
+    member: &Weak<Member>,
+    member_directory: &Path,
+    shortage: &watch::Sender<Option<Shortage>>,
+) {
+    let mut reserve = Reserve::new(member_directory);
+    let mut gauge = SpaceGauge::default();
+    while !shortage.is_closed() {
+        let Some((store_bytes, has_downloads)) = member.upgrade().map(|member| {
+            (
+                member.keyspace.reader().logical_bytes(),
+                member.end_downloads.receiver_count() > 0,
+            )
+        }) else {
+            return;
+        };
+        let Ok((free_bytes, reserve_bytes)) = free_and_reserve_bytes(member_directory) else {
+            thread::sleep(POLL_INTERVAL_MAX);
+            continue;
+        };
+
+        let (now, delay) = gauge.update(Reading {
+            free_bytes,
+            free_bytes_min: reserve_bytes / 4 * 3,
+            store_bytes,
+            has_downloads,
         });
-        is_low.send_if_modified(|before| std::mem::replace(before, now) != now);
-        thread::sleep(INTERVAL);
+        shortage.send_if_modified(|before| std::mem::replace(before, now) != now);
+        reserve.replenish(free_bytes, reserve_bytes);
+        thread::sleep(delay);
     }
 }
 
 /// Maintains the reserve file. Makes this member reject puts while its own disk is nearly full,
-/// unless a quorum of voters still has enough disk space.
+/// unless a quorum of voters still has enough disk space. Ends snapshot downloads that would
+/// otherwise fill the disk, or keep writers out for long.
 pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
-    let (sender, mut disk_is_low) = watch::channel(false);
+    let (sender, mut shortages) = watch::channel(None);
     let builder = thread::Builder::new().name("disk-reserve".to_owned());
-    if let Err(error) = builder.spawn(move || watch_disk(&member_directory, &sender)) {
+    let watched = Arc::downgrade(&member);
+    if let Err(error) = builder.spawn(move || watch_disk(&watched, &member_directory, &sender)) {
         tracing::error!(%error, "cannot start the thread that watches the free disk space");
         return;
     }
 
     let space = member.keyspace.space();
+    let mut blamed_since = None;
     loop {
-        let is_low = *disk_is_low.borrow_and_update();
+        let shortage = *shortages.borrow_and_update();
+        let is_low = shortage.is_some();
         space.disk_is_low.store(is_low, Ordering::Relaxed);
         let quorum_lacks_space = is_low && !quorum_has_space(&member).await;
         if !space
@@ -123,11 +196,21 @@ pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
             tracing::warn!("the disk is nearly full: rejecting puts until there is space");
         }
 
+        let is_blamed = shortage.is_some_and(|shortage| shortage.is_due_to_downloads);
+        blamed_since = is_blamed.then(|| blamed_since.unwrap_or_else(Instant::now));
+        let is_overdue = |since: Instant| !quorum_lacks_space || since.elapsed() >= DOWNLOAD_GRACE;
+        if blamed_since.is_some_and(is_overdue) && member.end_downloads.send(()).is_ok() {
+            tracing::warn!(
+                "ending the snapshot downloads, because the old data that they keep from being \
+                 deleted is filling the disk; download faster, or enlarge the disk"
+            );
+        }
+
         // The peers' free space has to be polled.
         tokio::select! {
             () = member.replication.stopped() => return,
-            () = tokio::time::sleep(INTERVAL), if is_low => {}
-            Ok(()) = disk_is_low.changed() => {}
+            () = tokio::time::sleep(POLL_INTERVAL_MAX), if is_low => {}
+            Ok(()) = shortages.changed() => {}
         }
     }
 }

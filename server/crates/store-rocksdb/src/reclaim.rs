@@ -121,6 +121,8 @@ struct SpaceUsage {
     peak_logical: u64,
     free: u64,
     slack: u64,
+    /// Whether a view, such as that of an export, keeps deleted rows from being dropped.
+    has_views: bool,
 }
 
 impl SpaceUsage {
@@ -130,13 +132,18 @@ impl SpaceUsage {
             logical,
             free,
             slack,
+            has_views,
             ..
         } = self;
         // Tolerate as much garbage as the logical size, or less on a nearly full disk. Always
         // tolerate a quarter of the logical size, to bound write amplification.
         let garbage_max = (free / 4).clamp(logical / 4, logical);
-        file_bytes > logical + garbage_max + slack
-            && has_space_for_compaction(file_bytes.min(logical), free)
+        let output_bytes = if has_views {
+            file_bytes
+        } else {
+            file_bytes.min(logical)
+        };
+        file_bytes > logical + garbage_max + slack && has_space_for_compaction(output_bytes, free)
     }
 
     /// How many more bytes may be written unthrottled.
@@ -151,6 +158,14 @@ impl SpaceUsage {
 /// files are only deleted when the compaction ends.
 const fn has_space_for_compaction(output_bytes: u64, free_bytes: u64) -> bool {
     output_bytes <= free_bytes / 4 * 3
+}
+
+/// A pause in the compactions of oversized tables. It ends early if the view that pinned the rows
+/// is closed, or before writes have used up the room that a compaction needs.
+struct Backoff {
+    until: Instant,
+    until_written_bytes: u64,
+    had_views: bool,
 }
 
 /// Owns the background thread. Dropping it cancels the database's background work.
@@ -373,7 +388,7 @@ impl State {
         // the next poll.
         let bursts_written = || self.written_bytes.load(Ordering::Relaxed) / self.slack_bytes;
         let mut last_burst = 0;
-        let mut next_space_check = Instant::now();
+        let mut backoff = None;
         let mut merges_deleted_keys = false;
 
         loop {
@@ -393,11 +408,16 @@ impl State {
             });
             last_burst = bursts_written();
 
-            while is_open() && Instant::now() >= next_space_check {
+            while is_open()
+                && backoff
+                    .as_ref()
+                    .is_none_or(|backoff| self.has_ended(backoff))
+            {
+                backoff = None;
                 match self.compact_oversized_table()? {
                     None => break,
                     Some(true) => {}
-                    Some(false) => next_space_check = Instant::now() + BACKOFF,
+                    Some(false) => backoff = Some(self.start_backoff()),
                 }
             }
             if !is_open() {
@@ -445,7 +465,29 @@ impl State {
             peak_logical: self.peak_bytes.load(Ordering::Relaxed),
             free: self.free_bytes(),
             slack: self.slack_bytes,
+            has_views: self.has_views(),
         })
+    }
+
+    fn has_views(&self) -> bool {
+        let views = self.db.property_int_value(properties::NUM_SNAPSHOTS);
+        views.is_ok_and(|views| views > Some(0))
+    }
+
+    fn start_backoff(&self) -> Backoff {
+        let written = self.written_bytes.load(Ordering::Relaxed);
+        Backoff {
+            until: Instant::now() + BACKOFF,
+            until_written_bytes: written
+                .saturating_add((self.free_bytes() / 8).max(self.slack_bytes)),
+            had_views: self.has_views(),
+        }
+    }
+
+    fn has_ended(&self, backoff: &Backoff) -> bool {
+        Instant::now() >= backoff.until
+            || self.written_bytes.load(Ordering::Relaxed) >= backoff.until_written_bytes
+            || (backoff.had_views && !self.has_views())
     }
 
     fn families(&self) -> impl Iterator<Item = &ColumnFamily> {
@@ -586,6 +628,7 @@ mod tests {
             peak_logical: 2000,
             free: 500,
             slack: 50,
+            has_views: false,
         };
         assert!(!nearly_full_disk.needs_compaction(2000));
         assert!(
@@ -604,6 +647,7 @@ mod tests {
             peak_logical: 1200,
             free: 100_000,
             slack: 50,
+            has_views: false,
         };
         assert!(!ample_space.needs_compaction(2050));
         assert!(ample_space.needs_compaction(2051));

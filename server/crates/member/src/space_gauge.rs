@@ -1,0 +1,76 @@
+//! Decides when a member's disk is too full for further writes. This module is pure.
+
+use std::time::Duration;
+
+/// How often the free space is read while there is plenty, or while it does not change.
+pub(crate) const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// The readings are frequent enough for a disk that fills at this rate.
+const FILL_BYTES_PER_SECOND: f64 = (1_u64 << 30) as f64;
+
+/// The state of the disk at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reading {
+    pub(crate) free_bytes: u64,
+    /// What the member needs for the writes in flight, deletions and compactions.
+    pub(crate) free_bytes_min: u64,
+    /// The store's logical size.
+    pub(crate) store_bytes: u64,
+    /// Whether a client is downloading a snapshot, which keeps old data from being deleted.
+    pub(crate) has_downloads: bool,
+}
+
+/// Too little space is free.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Shortage {
+    /// Makes a shortage that is getting worse differ from the previous one.
+    free_mebibytes: u64,
+    /// Whether most of the free space went while snapshots were being downloaded.
+    pub(crate) is_due_to_downloads: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct SpaceGauge {
+    free_bytes_before_downloads: u64,
+    last_shortage: Option<Shortage>,
+}
+
+impl SpaceGauge {
+    /// Returns the shortage, if any, and the delay until the next reading.
+    pub(crate) fn update(&mut self, reading: Reading) -> (Option<Shortage>, Duration) {
+        let Reading {
+            free_bytes,
+            free_bytes_min,
+            store_bytes,
+            has_downloads,
+        } = reading;
+        if !has_downloads {
+            self.free_bytes_before_downloads = free_bytes;
+        }
+
+        // The store frees what piles up during a download by rewriting its files, which it does only
+        // if the output fits into 3/4 of the free space. A disk that never had that much room must
+        // still allow backups, so downloads may always use half of what was free.
+        let half = self.free_bytes_before_downloads / 2;
+        let for_rewrite = (free_bytes_min + store_bytes / 3 * 4).min(half);
+        let needed = if has_downloads {
+            free_bytes_min.max(for_rewrite)
+        } else {
+            free_bytes_min
+        };
+
+        let shortage = (free_bytes < needed).then_some(Shortage {
+            free_mebibytes: free_bytes >> 20,
+            is_due_to_downloads: free_bytes < half,
+        });
+        let is_steady = std::mem::replace(&mut self.last_shortage, shortage) == shortage;
+        let delay = if shortage.is_some() && is_steady {
+            POLL_INTERVAL_MAX
+        } else {
+            Duration::from_secs_f64(
+                free_bytes.saturating_sub(needed) as f64 / FILL_BYTES_PER_SECOND,
+            )
+        };
+        (shortage, delay.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX))
+    }
+}
