@@ -11,6 +11,7 @@ use metastore_consensus::{Recovery, StorageHealth};
 use metastore_proto::storage_status::{CORRUPT, REPAIRING, StorageCode};
 use metastore_proto::{LogIndex, Term};
 use metastore_store::engine::{self, EngineError};
+use metastore_store_rocksdb::mentions_device_error;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::recent::event;
 use parking_lot::Mutex;
@@ -61,11 +62,6 @@ impl Corruption {
     pub fn yields_wrong_data(&self) -> bool {
         self.kind == CorruptionKind::Hash || self.reason.contains(INCONSISTENT_STORE)
     }
-}
-
-/// RocksDB reports `EIO` only as text.
-fn is_io_error(reason: &str) -> bool {
-    reason.contains("Input/output error")
 }
 
 /// The steps of a repair. Each is persisted before it starts, and is idempotent, so it can be rerun
@@ -363,7 +359,7 @@ impl Health {
         Situation {
             state: corruption.state,
             kind: corruption.kind,
-            is_io_error: is_io_error(&corruption.reason),
+            is_io_error: mentions_device_error(&corruption.reason),
             has_failed_after_restart: corruption.has_failed_after_restart,
             has_peers: !record.peers.is_empty(),
             is_rate_limited: record.is_rate_limited(),
@@ -404,7 +400,7 @@ impl Health {
     pub fn record_failed_verification(&self, suspected: Option<&Corruption>) {
         if let Some((kind, reason)) = self.last_failure.lock().clone() {
             let observation = Observation::VerificationFailed {
-                is_io_error: is_io_error(&reason),
+                is_io_error: mentions_device_error(&reason),
             };
             if suspected.is_some_and(|suspected| suspected.kind == kind) {
                 self.observe(suspected, observation, Some(reason));

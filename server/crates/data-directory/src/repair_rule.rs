@@ -15,8 +15,8 @@
 use metastore_raft_log::LogPosition;
 use serde::{Deserialize, Serialize};
 
-/// How many verifications in a row must fail with `EIO` to confirm damage. A temporary outage of a
-/// volume causes the same error as a bad sector, so one failure is not enough.
+/// How many verifications in a row must fail with an I/O error to confirm damage. A temporary outage
+/// of a volume causes the same errors as a bad sector, so one failure is not enough.
 const IO_ERRORS_MAX: u32 = 10;
 /// How long a member that has failed waits for a leader before it tries its own files again.
 const WAIT_ELECTION_TIMEOUTS: u32 = 10;
@@ -40,7 +40,7 @@ pub enum CorruptionKind {
 pub enum State {
     /// No read has failed.
     Intact,
-    /// A read has failed, and this many verifications have failed with `EIO` since.
+    /// A read has failed, and this many verifications have failed with an I/O error since.
     Suspect(u32),
     /// The damage is confirmed.
     Damaged,

@@ -3,6 +3,29 @@
 use std::path::Path;
 
 use metastore_store::engine::EngineError;
+use rustix::io::Errno;
+
+/// Reads through the page cache fail with `EIO`. A scrub reads with `O_DIRECT`, for which Linux
+/// returns the block layer's own error instead: `ENODATA` for a bad sector, `EILSEQ` for failed
+/// protection information, and the others for a failing target or transport.
+const DEVICE_ERRORS: [Errno; 6] = [
+    Errno::IO,
+    Errno::NODATA,
+    Errno::ILSEQ,
+    Errno::REMOTEIO,
+    Errno::TIMEDOUT,
+    Errno::NOLINK,
+];
+
+/// Whether an error message says that the device has failed an operation. The cause may be a bad
+/// sector, or an outage that will pass. RocksDB reports errors only as the C library's text.
+pub fn mentions_device_error(message: &str) -> bool {
+    DEVICE_ERRORS.into_iter().any(|errno| {
+        let text = std::io::Error::from(errno).to_string();
+        let (text, _code) = text.split_once(" (os error").unwrap_or((&text, ""));
+        message.contains(text)
+    })
+}
 
 /// Converts the error of an operation on an open database.
 pub(crate) fn operation_error(
@@ -22,7 +45,7 @@ fn classify(context: &str, text: &str) -> EngineError {
     let is_read = has("While pread") || has("While reading") || has("random read");
     let is_data_file = has(".sst") || has(".blob") || has("MANIFEST");
     if text.starts_with("Corruption")
-        || (has("Input/output error") && is_read)
+        || (mentions_device_error(text) && is_read)
         || (has("No such file or directory") && is_data_file)
     {
         return EngineError::Corrupt(format!("{context}: {text}: files are damaged or missing"));
@@ -44,7 +67,7 @@ fn advice(text: &str) -> String {
         "the disk is full; free or add space, then start this member again".into()
     } else if has("Too many open files") {
         "raise the open file limit (LimitNOFILE, ulimit -n)".into()
-    } else if has("Input/output error") {
+    } else if mentions_device_error(text) {
         "the disk reports errors (see the kernel's log); replace the disk".into()
     } else {
         "see the LOG file in that directory".into()

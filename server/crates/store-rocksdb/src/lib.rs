@@ -20,5 +20,6 @@ mod options;
 mod reclaim;
 
 pub use engine::RocksDbEngine;
+pub use error::mentions_device_error;
 pub use open::verify_checkpoint;
 pub use options::RocksDbOptions;
