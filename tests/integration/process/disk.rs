@@ -300,11 +300,15 @@ async fn acknowledged_writes_survive_a_full_disk() {
         let builder = MemberBuilder::new(server_under_test()).data_dir(&disk.dir().join("data"));
         let mut member = builder.start().await;
         let client = Client::with_timeout(&member.endpoint(), Duration::from_secs(10));
+        // Random, so that the store cannot compress it.
+        let mut value = vec![0_u8; VALUE_BYTES];
+        rand::fill(&mut value[..]);
+
         let mut acknowledged = 0;
         let failure = loop {
             assert!(acknowledged < WRITES_MAX, "the disk never became full");
-            let value = vec![b'x'; VALUE_BYTES];
-            match client.put(format!("k{acknowledged:05}"), value).await {
+            let key = format!("k{acknowledged:05}");
+            match client.put(key, value.clone()).await {
                 Ok(_) => acknowledged += 1,
                 Err(error) => break error,
             }
