@@ -24,6 +24,7 @@ mod archiver;
 mod export;
 mod incidents;
 mod mass_deletion;
+mod lines;
 mod previous;
 mod show;
 mod undo;

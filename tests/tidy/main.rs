@@ -111,6 +111,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "proto revision-model store auth raft-log consensus data-directory etcd-format",
     ),
     ("object-stores", ""),
+    ("lineage", ""),
     // One etcd keyspace, and the member that hosts it.
     ("raft-client", "proto telemetry consensus"),
     (
@@ -156,7 +157,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "history",
-        "proto revision-model network etcd-format object-stores client",
+        "proto revision-model network etcd-format object-stores lineage client",
     ),
     // The operator uses the server only through its API.
     ("operator-api", ""),
@@ -164,7 +165,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("operator-resources", "operator-api"),
     (
         "operator",
-        "proto revision-model certificates object-stores operator-api operator-core operator-resources \
+        "proto revision-model certificates object-stores lineage operator-api operator-core operator-resources \
          network client ui-proxy",
     ),
     ("mutations", ""),

@@ -33,6 +33,7 @@ use self::state::Archiver;
 use self::upload::Uploader;
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
+use crate::lines::Lineage;
 use crate::snapshot::state_directory;
 use crate::text::{self, now_ms};
 use crate::timeline::TimelineEnd;
@@ -55,6 +56,11 @@ pub struct Flags {
     /// once
     #[arg(long, requires = "retention")]
     shorten_retention: bool,
+    /// Share the archive with other clusters, as the operator does. --to must end in /history. The
+    /// timelines of another cluster ID expire only if a record in ../lineage says that this cluster
+    /// has replaced it
+    #[arg(long)]
+    shared: bool,
     /// How often changes are uploaded, at least 100ms. If all members are lost, the changes of the
     /// last interval and of any upload in flight are lost too
     #[arg(long, default_value = "5s", value_parser = parse_interval, value_name = "DURATION")]
@@ -138,6 +144,10 @@ pub async fn run(
         store: location.open()?,
         age_key,
     };
+    let lineage = flags
+        .shared
+        .then(|| Lineage::above(&flags.to)?.context("with --shared, --to must end in /history"));
+    let lineage = lineage.transpose()?;
     // Fails early if the age key file contains no key.
     bucket.encode(&crate::format::History::default())?;
     let spool_directory = flags
@@ -146,6 +156,7 @@ pub async fn run(
     let archiver = Arc::new(Archiver {
         cluster: Cluster::new(&endpoints, options.clone())?,
         bucket,
+        lineage,
         spool: Spool::open(&spool_directory, flags.spool_bytes)?,
         interval: flags.interval,
         merge_interval: flags.merge_interval,

@@ -19,6 +19,7 @@ use sha2::{Digest, Sha256};
 
 use crate::bucket::Bucket;
 use crate::format::{History, Lease};
+use crate::lines::{self, Wanted};
 use crate::progress::ProgressReporter;
 use crate::snapshot::{COMPACT_REVISION_KEYS, Row, RowVisitor, Snapshot, scratch_file};
 use crate::text::RestorePoint;
@@ -47,6 +48,11 @@ pub struct Flags {
     /// them [default: the newest that has the restore point]
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<u32>,
+    /// In an archive that several clusters share, read only the timelines of the cluster with this
+    /// hexadecimal ID, and of the clusters that it has replaced [default: the only line of such
+    /// clusters]
+    #[arg(long, value_name = "ID", conflicts_with = "timeline")]
+    cluster_id: Option<String>,
     /// Compact only up to this revision. To compare HashKV with a cluster, use its compact
     /// revision [default: the restore point]
     #[arg(
@@ -189,7 +195,12 @@ fn create_output(path: &Path) -> anyhow::Result<tempfile::NamedTempFile> {
 
 /// Opens the timelines in which to look for the restore point.
 async fn open_timelines(flags: &Flags, bucket: &Bucket) -> anyhow::Result<Vec<Timeline>> {
-    let mut timelines = Timeline::open_selected(bucket, flags.timeline).await?;
+    let wanted = match (flags.timeline, &flags.cluster_id) {
+        (Some(number), _) => Wanted::Timeline(number),
+        (None, Some(id)) => Wanted::ClusterId(id),
+        (None, None) => Wanted::OnlyLine,
+    };
+    let mut timelines = lines::open_timelines(&flags.from, bucket, wanted).await?;
     // Skip new timelines that have no snapshot: the cluster may have been lost before the archiver
     // could take one.
     while flags.at.is_none()

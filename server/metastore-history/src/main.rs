@@ -22,6 +22,7 @@ mod format;
 mod incident;
 mod incidents;
 mod kubernetes;
+mod lines;
 mod log;
 mod past;
 mod progress;
@@ -202,6 +203,9 @@ enum Command {
         /// Location of the archive (as passed to `archive --to`)
         #[arg(long, value_name = "LOCATION")]
         from: String,
+        /// Show only this timeline
+        #[arg(long, value_name = "NUMBER")]
+        timeline: Option<u32>,
         /// Read every file, to find damaged and missing ones
         #[arg(long)]
         verify: bool,
@@ -354,7 +358,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         Command::Incidents { keys, flags } => {
             let selection = &keys.plain_selection()?;
             let cluster = &Cluster::new(&endpoints, options?)?;
-            let source = flags.source.open(age_key, &scratch_dir).await?;
+            let source = flags.source.open(cluster, age_key, &scratch_dir).await?;
             let reader = Reader::new(cluster, &source, selection, &scratch_dir).await?;
             incidents::run(&flags, &reader, selection, json_output).await
         }
@@ -369,14 +373,20 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
                 cluster.header(&selection.probe_key()).await?;
             }
 
-            let source = flags.source.open(age_key.clone(), &scratch_dir).await?;
+            let source = flags
+                .source
+                .open(cluster, age_key.clone(), &scratch_dir)
+                .await?;
             let reader = Reader::new(cluster, &source, selection, &scratch_dir).await?;
             return run_undo(&flags, &reader, selection, age_key.as_deref(), json_output).await;
         }
         Command::Show { keys, flags } => {
             let selection = &keys.selection()?;
             let cluster = &Cluster::new(&endpoints, options?)?;
-            let source = flags.source.open(age_key.clone(), &scratch_dir).await?;
+            let source = flags
+                .source
+                .open(cluster, age_key.clone(), &scratch_dir)
+                .await?;
             let reader = &Reader::new(cluster, &source, selection, &scratch_dir).await?;
             let search = past::RestorePointSearch {
                 reader,
@@ -391,20 +401,16 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         }
         Command::Log { keys, flags } => {
             let selection = keys.plain_selection()?;
-            let source = flags.source.open(age_key, &scratch_dir).await?;
-            log::run(
-                &flags,
-                &source,
-                &Cluster::new(&endpoints, options?)?,
-                &selection,
-                json_output,
-            )
-            .await
+            let cluster = &Cluster::new(&endpoints, options?)?;
+            let source = flags.source.open(cluster, age_key, &scratch_dir).await?;
+            log::run(&flags, &source, cluster, &selection, json_output).await
         }
         Command::Archive(flags) => archiver::run(flags, endpoints, options?, age_key).await,
-        Command::Status { from, verify } => {
-            show_status(&from, verify, age_key, &scratch_dir, json_output).await
-        }
+        Command::Status {
+            from,
+            timeline,
+            verify,
+        } => show_status(&from, timeline, verify, age_key, &scratch_dir, json_output).await,
         Command::Export(flags) => {
             let bucket = open_bucket(&flags.from, age_key)?;
             // The unfinished file is deleted when the export is dropped.
@@ -470,6 +476,7 @@ fn exit_status(omitted: usize, noun: &str, outcome: &str) -> ExitCode {
 /// Prints the status of the archive at `from`.
 async fn show_status(
     from: &str,
+    timeline: Option<u32>,
     verify: bool,
     age_key: Option<String>,
     scratch_dir: &Path,
@@ -477,7 +484,7 @@ async fn show_status(
 ) -> anyhow::Result<()> {
     let directory = verify.then_some(scratch_dir);
     let progress = ProgressReporter::with_message("Reading the archive");
-    let status = status::Status::read(&open_bucket(from, age_key)?, directory).await?;
+    let status = status::Status::read(&open_bucket(from, age_key)?, timeline, directory).await?;
     drop(progress);
 
     let mut lines = status.lines();

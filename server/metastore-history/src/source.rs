@@ -6,6 +6,8 @@ use metastore_object_stores::Location;
 use metastore_object_stores::artifact::{COMPRESSED_SUFFIX, ENCRYPTED_SUFFIX};
 
 use crate::bucket::Bucket;
+use crate::cluster::Cluster;
+use crate::lines::{Wanted, open_timelines};
 use crate::progress::ProgressReporter;
 use crate::snapshot::Snapshot;
 use crate::timeline::Timeline;
@@ -33,7 +35,12 @@ pub enum Source {
 }
 
 impl Flags {
-    pub async fn open(&self, age_key: Option<String>, tmp_dir: &Path) -> anyhow::Result<Source> {
+    pub async fn open(
+        &self,
+        cluster: &Cluster,
+        age_key: Option<String>,
+        tmp_dir: &Path,
+    ) -> anyhow::Result<Source> {
         let Some(from) = &self.from else {
             return Ok(Source::Cluster);
         };
@@ -52,8 +59,11 @@ impl Flags {
                 store: Location::parse(from)?.open()?,
                 age_key,
             };
+            let wanted = self
+                .timeline
+                .map_or(Wanted::Cluster(cluster), Wanted::Timeline);
             return Ok(Source::Archive(
-                Timeline::open_selected(&bucket, self.timeline).await?,
+                open_timelines(from, &bucket, wanted).await?,
             ));
         }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::bucket::Bucket;
+use crate::lines::is_shared;
 use crate::text::{format_time, now_ms};
 use crate::timeline::{MissingRevisions, Timeline, TimelineEnd};
 
@@ -23,6 +24,8 @@ pub struct Status {
     /// The archiver's current error.
     pub error: String,
     pub timelines: Vec<TimelineStatus>,
+    #[serde(skip)]
+    pub is_shared: bool,
 }
 
 /// The state of one timeline, which is a part of the archive without a gap.
@@ -30,6 +33,9 @@ pub struct Status {
 #[serde(rename_all = "camelCase")]
 pub struct TimelineStatus {
     number: u32,
+    cluster_id: String,
+    #[serde(skip)]
+    follows_gap: bool,
     began: String,
     reason: String,
     from: Option<String>,
@@ -41,13 +47,19 @@ pub struct TimelineStatus {
 }
 
 impl Status {
-    /// Builds a partial status from the file listings, without reading the files.
-    pub fn from_timelines(timelines: &[Timeline]) -> Self {
-        let describe = |timeline: &Timeline| {
+    /// Builds a partial status from the file listings, without reading the files. In a shared
+    /// archive, a cluster's first timeline follows a deliberate restore, which is not a gap.
+    pub fn from_timelines(timelines: &[Timeline], is_shared: bool) -> Self {
+        let describe = |(index, timeline): (usize, &Timeline)| {
+            let cluster_id = timeline.cluster_id();
+            let mut earlier = timelines[..index].iter();
+            let follows_gap = earlier.any(|it| !is_shared || it.cluster_id() == cluster_id);
             let first = timeline.snapshots.first();
             let snapshot_sizes = timeline.snapshots.iter().map(|file| file.bytes);
             TimelineStatus {
                 number: timeline.number,
+                cluster_id,
+                follows_gap,
                 began: format_time(timeline.start.time_ms),
                 reason: timeline.start.reason.clone(),
                 from: first.map(|file| format_time(file.time_ms)),
@@ -60,13 +72,14 @@ impl Status {
                     .sum(),
             }
         };
-        let timelines: Vec<_> = timelines.iter().map(describe).collect();
-        let after_gaps = timelines.get(1..).unwrap_or_default();
+        let timelines: Vec<_> = timelines.iter().enumerate().map(describe).collect();
+        let after_gaps: Vec<_> = timelines.iter().filter(|it| it.follows_gap).collect();
         Self {
             from: timelines.iter().find_map(|timeline| timeline.from.clone()),
             gaps: after_gaps.len(),
             last_gap: after_gaps.last().map(|timeline| timeline.began.clone()),
             timelines,
+            is_shared,
             ..Self::default()
         }
     }
@@ -79,9 +92,13 @@ impl Status {
     }
 
     /// Reads the status from the bucket. If `verify_scratch_dir` is given, also verifies all files.
-    pub async fn read(bucket: &Bucket, verify_scratch_dir: Option<&Path>) -> anyhow::Result<Self> {
-        let timelines = Timeline::open_selected(bucket, None).await?;
-        let mut status = Self::from_timelines(&timelines);
+    pub async fn read(
+        bucket: &Bucket,
+        number: Option<u32>,
+        verify_scratch_dir: Option<&Path>,
+    ) -> anyhow::Result<Self> {
+        let timelines = Timeline::open_selected(bucket, number).await?;
+        let mut status = Self::from_timelines(&timelines, is_shared(bucket).await?);
         for (index, timeline) in timelines.iter().enumerate() {
             let (mut end, damage) = timeline.end().await?;
             // A new timeline's first snapshot can be newer than its last change file.
@@ -116,13 +133,15 @@ impl Status {
             Some(format!("{} (revision {})", time.as_ref()?, revision?))
         };
         let mut lines = Vec::new();
-        for (index, timeline) in self.timelines.iter().enumerate() {
-            if index > 0 {
+        for timeline in &self.timelines {
+            if timeline.follows_gap {
                 lines.push(format!("gap until {}: {}", timeline.began, timeline.reason));
             }
+            let owner = format!(" of the cluster {}", timeline.cluster_id);
             lines.push(format!(
-                "timeline {}: from {} until {}; {}, {}",
+                "timeline {}{}: from {} until {}; {}, {}",
                 timeline.number,
+                if self.is_shared { &owner } else { "" },
                 restore_point(&timeline.from, timeline.from_revision)
                     .unwrap_or("its first snapshot, which is missing,".into()),
                 restore_point(&timeline.until, timeline.revision).unwrap_or_default(),

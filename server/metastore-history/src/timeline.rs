@@ -145,6 +145,11 @@ impl Timeline {
         Ok(timelines)
     }
 
+    /// Returns the ID of the cluster that wrote the timeline, in hexadecimal. It is 0 if unknown.
+    pub fn cluster_id(&self) -> String {
+        format!("{:x}", self.start.position.cluster_id)
+    }
+
     /// Returns the oldest retained revision. An intact timeline has every change after it.
     pub fn oldest_revision(&self) -> i64 {
         let before_changes = self

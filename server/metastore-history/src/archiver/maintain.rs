@@ -2,6 +2,7 @@
 //! retention. An archive consists of timelines: runs of revisions without a gap. A small file is a
 //! change file that has not been merged yet.
 
+use std::collections::HashMap;
 use std::io::Seek as _;
 use std::path::Path;
 use std::time::Duration;
@@ -13,9 +14,10 @@ use prost::Message;
 use tokio::time::sleep;
 
 use super::state::{Archiver, HEARTBEAT_INTERVALS, HEARTBEAT_TTL_INTERVALS};
-use crate::bucket::{Bucket, UnreadableFile};
+use crate::bucket::{Bucket, SnapshotFile, UnreadableFile};
 use crate::cluster::MAX_CONCURRENT_CALLS;
 use crate::format::History;
+use crate::lines::settings_of;
 use crate::snapshot::{Snapshot, scratch_file};
 use crate::status::Status;
 use crate::text::{DAY_MS, SECOND_MS, format_duration, milliseconds, now_ms};
@@ -36,6 +38,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
 const SNAPSHOT_TASK: &str = "take a snapshot";
 const RETENTION_TASK: &str = "apply the retention period";
+const LINEAGE_TASK: &str = "find the clusters that this one has replaced";
 const CLEANUP_TASK: &str = "merge and delete files";
 
 /// Runs the maintenance loop. Never returns.
@@ -118,7 +121,8 @@ pub async fn run(archiver: &Archiver) {
         if now_ms() >= next_cleanup_ms {
             next_cleanup_ms = now_ms() + milliseconds(archiver.merge_interval);
             let clean_up = async {
-                let retention_ms = retention_ms(archiver).await?;
+                let line = Line::list(archiver, number).await?;
+                let retention_ms = retention_ms(archiver, &line).await?;
                 if logged_retention_ms.replace(retention_ms) != Some(retention_ms) {
                     tracing::info!(
                         retention = format_duration(retention_ms),
@@ -126,7 +130,7 @@ pub async fn run(archiver: &Archiver) {
                     );
                 }
                 if !is_standby {
-                    clean_up(archiver, retention_ms).await?;
+                    clean_up(archiver, &line, retention_ms).await?;
                 }
                 list(archiver, number).await
             };
@@ -137,19 +141,68 @@ pub async fn run(archiver: &Archiver) {
     }
 }
 
+/// The timelines that an archiver is responsible for: in a shared archive, those of its cluster and
+/// of the clusters that it has replaced, and otherwise all.
+struct Line {
+    /// The timeline that is being written.
+    number: u32,
+    /// `None` unless the archive is shared.
+    cluster_id: Option<String>,
+    /// Oldest first.
+    timelines: Vec<Timeline>,
+    /// When the newest restore was that may yet turn out to be a drill.
+    restored_ms: i64,
+}
+
+impl Line {
+    async fn list(archiver: &Archiver, number: u32) -> anyhow::Result<Self> {
+        let mut line = Self {
+            number,
+            cluster_id: None,
+            timelines: Timeline::open_all(&archiver.bucket).await?,
+            restored_ms: i64::MIN,
+        };
+        let Some(lineage) = &archiver.lineage else {
+            return Ok(line);
+        };
+
+        let id = line.current()?.cluster_id();
+        if line.timelines.iter().any(|it| it.cluster_id() != id) {
+            // Snapshots must go on even if a record is damaged.
+            let catalog = lineage.catalog().await;
+            archiver.report(LINEAGE_TASK, catalog.as_ref().err());
+            let catalog = catalog.unwrap_or_default();
+
+            let ancestors = catalog.ancestors(&id);
+            (line.timelines)
+                .retain(|it| it.cluster_id() == id || ancestors.contains(&*it.cluster_id()));
+            let records = ancestors.iter().copied().chain([id.as_str()]);
+            let records = records.filter_map(|id| catalog.record_of(id));
+            let records = records.filter(|it| it.replaces.iter().any(|it| !it.is_stopped));
+            line.restored_ms = records.map(|it| it.started_ms).max().unwrap_or(i64::MIN);
+        }
+        line.cluster_id = Some(id);
+        Ok(line)
+    }
+
+    fn current(&self) -> anyhow::Result<&Timeline> {
+        let number = self.number;
+        let timeline = self.timelines.iter().find(|it| it.number == number);
+        timeline.with_context(|| format!("timeline {number} is missing from the bucket"))
+    }
+
+    fn is_own(&self, timeline: &Timeline) -> bool {
+        (self.cluster_id.as_ref()).is_none_or(|id| *id == timeline.cluster_id())
+    }
+}
+
 /// Lists the bucket. Returns timeline `number` and the total bytes that this archiver has uploaded
 /// so far.
 async fn list(archiver: &Archiver, number: u32) -> anyhow::Result<(Timeline, u64)> {
-    let timelines = Timeline::open_all(&archiver.bucket).await?;
+    let line = Line::list(archiver, number).await?;
     let mut progress = archiver.progress.lock();
-    progress.listed_status = Status::from_timelines(&timelines);
-    let timeline = timelines
-        .into_iter()
-        .find(|timeline| timeline.number == number);
-    Ok((
-        timeline.with_context(|| format!("timeline {number} is missing from the bucket"))?,
-        progress.uploaded_bytes,
-    ))
+    progress.listed_status = Status::from_timelines(&line.timelines, line.cluster_id.is_some());
+    Ok((line.current()?.clone(), progress.uploaded_bytes))
 }
 
 /// Whether a snapshot is due. `newer_bytes` is the size of the changes that were uploaded after the
@@ -236,8 +289,23 @@ async fn take_snapshot(
 
 /// Returns the effective retention, and stores it with the archive. A rejected `--retention` is
 /// reported, but does not stop the archiver, because stopping would lose changes.
-async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
-    let stored_ms = archiver.bucket.retention_ms().await?;
+async fn retention_ms(archiver: &Archiver, line: &Line) -> anyhow::Result<i64> {
+    let bucket = &archiver.bucket;
+    let settings = (line.cluster_id.as_ref()).map_or(bucket.clone(), |id| settings_of(bucket, id));
+    let own_ms = settings.retention_ms().await?;
+
+    // A cluster inherits the retention of the last one that it has replaced, or else the one from
+    // before the archive was shared.
+    let mut stored_ms = own_ms;
+    let replaced = line.timelines.iter().rev().filter(|it| !line.is_own(it));
+    let replaced: Vec<_> = replaced
+        .map(|it| settings_of(bucket, &it.cluster_id()))
+        .collect();
+    for earlier in replaced.iter().chain([bucket]) {
+        if stored_ms.is_none() {
+            stored_ms = earlier.retention_ms().await?;
+        }
+    }
     let requested_ms = archiver
         .retention
         .map(milliseconds)
@@ -253,28 +321,36 @@ async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
         )
     });
     archiver.report(RETENTION_TASK, rejection.as_ref());
-    if longer_stored_ms.is_none() && stored_ms != Some(requested_ms) {
-        archiver.bucket.write_retention(requested_ms).await?;
+    let effective_ms = longer_stored_ms.unwrap_or(requested_ms);
+    if own_ms != Some(effective_ms) {
+        settings.write_retention(effective_ms).await?;
     }
-    Ok(longer_stored_ms.unwrap_or(requested_ms))
+    Ok(effective_ms)
 }
 
-/// Merges the small files of all timelines, and deletes the files that have expired.
-async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> {
-    let timelines = Timeline::open_all(&archiver.bucket).await?;
+/// Merges the small files of the cluster's own timelines, and deletes the files that have expired.
+async fn clean_up(archiver: &Archiver, line: &Line, retention_ms: i64) -> anyhow::Result<()> {
     // The newest small files are not merged yet, because a standby archiver fetches them by name.
     let before_ms = now_ms()
         - milliseconds(
             (archiver.interval * 2 * HEARTBEAT_TTL_INTERVALS).min(archiver.merge_interval),
         );
     let mut merge_result = Ok(());
-    for timeline in &timelines {
+    for timeline in &line.timelines {
+        if !line.is_own(timeline) {
+            continue;
+        }
         merge_result = merge_result.and(merge(timeline, before_ms).await);
     }
 
     // A wall clock that jumps ahead must not expire the archive.
     let now = now_ms().min(archiver.started_ms + milliseconds(archiver.started.elapsed()));
-    let timelines = Timeline::open_all(&archiver.bucket).await?;
+    let line = Line::list(archiver, line.number).await?;
+    // The original of a drill shows that it is running only with its next write to the store.
+    let is_settled = line.restored_ms <= now - retention_ms.min(DAY_MS);
+    let mut timelines = line.timelines.clone();
+    timelines.retain(|timeline| is_settled || line.is_own(timeline));
+
     let times = timelines
         .iter()
         .flat_map(|timeline| &timeline.snapshots)
@@ -283,7 +359,9 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
     let cutoff_ms = cutoff_ms(times.collect(), now, retention_ms, gap_max_ms);
 
     // The times of snapshots are rounded up to seconds.
-    for names in expired_files(&timelines, cutoff_ms, now + SECOND_MS) {
+    let ages = file_ages_ms(&archiver.bucket, &timelines).await?;
+    let is_old = |name: &str| ages.get(name).is_some_and(|age| *age >= retention_ms);
+    for names in expired_files(&timelines, cutoff_ms, now + SECOND_MS, is_old) {
         delete(&archiver.bucket, names, |file| {
             tracing::info!(
                 file,
@@ -294,6 +372,29 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
         .await?;
     }
     merge_result
+}
+
+/// Returns the age of each file by the object store's clock, which is independent of the
+/// archiver's. The newest file, usually a heartbeat, gives the store's current time.
+async fn file_ages_ms(
+    bucket: &Bucket,
+    timelines: &[Timeline],
+) -> anyhow::Result<HashMap<String, i64>> {
+    let mut files = Vec::new();
+    for timeline in timelines {
+        let directory = format!("{:06}", timeline.number).into();
+        let listed: Vec<_> = bucket.store.list(Some(&directory)).try_collect().await?;
+        files.extend(
+            listed
+                .into_iter()
+                .map(|it| (it.location, it.last_modified.timestamp_millis())),
+        );
+    }
+    let now_ms = files.iter().map(|(_, time_ms)| *time_ms).max().unwrap_or(0);
+    let ages = files
+        .into_iter()
+        .map(|(name, time_ms)| (name.into(), now_ms - time_ms));
+    Ok(ages.collect())
 }
 
 /// Deletes files. Under S3 Object Lock, deletion fails and is retried after the merge interval.
@@ -424,8 +525,14 @@ fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, gap_max
 }
 
 /// Returns batches of files that no restore point after `cutoff_ms` needs. Deleting them in order
-/// keeps the archive valid.
-fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<String>> {
+/// keeps the archive valid. `is_old` says whether the object store has had a file for longer than
+/// the retention. Both clocks must agree before a revision is lost.
+fn expired_files(
+    timelines: &[Timeline],
+    cutoff_ms: i64,
+    now_ms: i64,
+    is_old: impl Fn(&str) -> bool,
+) -> Vec<Vec<String>> {
     let mut batches = Vec::new();
     for (position, timeline) in timelines.iter().enumerate() {
         let Timeline {
@@ -435,8 +542,11 @@ fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec
             ..
         } = timeline;
 
-        let supersedes =
-            |later: &Timeline| later.start.time_ms <= cutoff_ms && !later.snapshots.is_empty();
+        let supersedes = |later: &Timeline| {
+            later.start.time_ms <= cutoff_ms
+                && !later.snapshots.is_empty()
+                && is_old(&format!("{:06}/timeline.json", later.number))
+        };
         // If a snapshot has an expired timestamp but a higher revision than an unexpired snapshot,
         // the clock was wrong. Such a snapshot must not make earlier files expire.
         let first_unexpired = snapshots
@@ -444,8 +554,12 @@ fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec
             .position(|file| cutoff_ms < file.time_ms && file.time_ms <= now_ms);
         let is_expired =
             first_unexpired.is_none() && timelines[position + 1..].iter().any(supersedes);
+        let is_safe_base =
+            |file: &SnapshotFile| is_old(&file.name) || file.revision == snapshots[0].revision;
         let base = (0..first_unexpired.unwrap_or(snapshots.len()))
-            .filter(|index| snapshots[*index].time_ms <= cutoff_ms)
+            .filter(|index| {
+                snapshots[*index].time_ms <= cutoff_ms && is_safe_base(&snapshots[*index])
+            })
             .max_by_key(|index| snapshots[*index].time_ms);
 
         let (old_snapshots, old_changes) = match base {

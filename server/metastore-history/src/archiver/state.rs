@@ -12,6 +12,7 @@ use super::spool::Spool;
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::format::Position;
+use crate::lines::Lineage;
 use crate::status::{Status, seconds_since};
 use crate::timeline::TimelineEnd;
 
@@ -22,6 +23,8 @@ pub const HEARTBEAT_TTL_INTERVALS: u32 = 2 * HEARTBEAT_INTERVALS;
 pub struct Archiver {
     pub cluster: Cluster,
     pub bucket: Bucket,
+    /// `None` unless the archive is shared with other clusters.
+    pub lineage: Option<Lineage>,
     pub spool: Spool,
     /// The upload interval.
     pub interval: Duration,

@@ -4,6 +4,8 @@
 //! A file is named after its first revision, and is written with a conditional create. So two
 //! archivers need no leader election: the one whose create fails becomes the standby, and waits
 //! before it writes.
+//!
+//! In a shared archive, "newest" is among the timelines with the cluster's own ID.
 
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::state::{Archiver, HEARTBEAT_INTERVALS, HEARTBEAT_TTL_INTERVALS, Progress};
 use crate::bucket::{Heartbeat, TimelineStart, UnreadableFile};
 use crate::format::{History, Position};
+use crate::lines::cluster_id;
 use crate::text::{later_valid_time, milliseconds, now_ms};
 use crate::timeline::{Damage, Timeline, TimelineEnd};
 
@@ -31,6 +34,8 @@ const UPLOAD_TASK: &str = "write to the bucket";
 enum StartReason {
     #[error("")]
     EmptyArchive,
+    #[error("the cluster {0:x} was created or restored")]
+    NewCluster(u64),
     #[error(transparent)]
     Damaged(Damage),
     #[error("timeline {0} has no readable timeline.json")]
@@ -49,8 +54,12 @@ enum StartReason {
 
 #[derive(Clone, Debug)]
 struct NewestTimeline {
+    /// The cluster for which the bucket was listed.
+    cluster_id: u64,
     /// 0 if the bucket has no timeline.
     number: u32,
+    /// The first unused number.
+    next_number: u32,
     end: Result<TimelineEnd, StartReason>,
 }
 
@@ -85,12 +94,26 @@ impl<'a> Uploader<'a> {
 
     /// Returns the end of the archive, or `None` if there is no timeline to append to.
     pub async fn end(&mut self) -> anyhow::Result<Option<TimelineEnd>> {
-        Ok(self.list().await?.end.ok())
+        let cluster_id = match self.archiver.lineage {
+            Some(_) => cluster_id(&self.archiver.cluster).await?,
+            None => 0,
+        };
+        Ok(self.list(cluster_id).await?.end.ok())
     }
 
-    async fn list(&mut self) -> anyhow::Result<NewestTimeline> {
+    /// Whether the cluster may continue or follow this timeline.
+    async fn is_own(&self, number: u32, cluster_id: u64) -> anyhow::Result<bool> {
+        if self.archiver.lineage.is_none() {
+            return Ok(true);
+        }
+        let start = self.archiver.bucket.timeline_start(number).await?;
+        Ok(start.is_some_and(|start| start.position.cluster_id == cluster_id))
+    }
+
+    async fn list(&mut self, cluster_id: u64) -> anyhow::Result<NewestTimeline> {
         let bucket = &self.archiver.bucket;
         let mut numbers = bucket.timeline_numbers().await?;
+        let mut last_used = 0;
         // On a file system, the directory of another archiver's new timeline exists before its
         // first file does.
         let (number, timeline) = loop {
@@ -101,9 +124,12 @@ impl<'a> Uploader<'a> {
                 .fetch(&format!("{number:06}/timeline.json"))
                 .await?
                 .is_some();
-            let timeline = Timeline::open(bucket, number).await?;
-            if has_start_file || timeline.is_some() {
-                break (number, timeline);
+            if !has_start_file && Timeline::open(bucket, number).await?.is_none() {
+                continue;
+            }
+            last_used = last_used.max(number);
+            if self.is_own(number, cluster_id).await? {
+                break (number, Timeline::open(bucket, number).await?);
             }
         };
 
@@ -114,12 +140,25 @@ impl<'a> Uploader<'a> {
                 (_, Some(damage @ Damage::Unreadable { .. })) => Err(StartReason::Damaged(damage)),
                 (end, _) => Ok(end),
             },
-            _ if number == 0 => Err(StartReason::EmptyArchive),
+            _ if last_used == 0 => Err(StartReason::EmptyArchive),
+            _ if number == 0 => Err(StartReason::NewCluster(cluster_id)),
             _ => Err(StartReason::NoStartFile(number)),
         };
 
         self.cached_file = None;
-        Ok(self.newest.insert(NewestTimeline { number, end }).clone())
+        let newest = NewestTimeline {
+            cluster_id,
+            number,
+            next_number: last_used + 1,
+            end,
+        };
+        Ok(self.newest.insert(newest).clone())
+    }
+
+    fn set_end(&mut self, end: TimelineEnd) {
+        if let Some(newest) = &mut self.newest {
+            newest.end = Ok(end);
+        }
     }
 
     /// Uploads spooled files. Returns only if revisions are missing between the archive and the
@@ -200,15 +239,22 @@ impl<'a> Uploader<'a> {
         let Archiver {
             bucket, cluster, ..
         } = self.archiver;
+        let cluster_id = file.base.cluster_id;
         if now_ms() - self.last_processed_ms > self.intervals_ms(HEARTBEAT_TTL_INTERVALS) {
             self.newest = None;
         }
+        self.newest.take_if(|it| it.cluster_id != cluster_id);
         let mut has_fresh_listing = self.newest.is_none();
 
         loop {
-            let NewestTimeline { number, end } = match self.newest.clone() {
+            let NewestTimeline {
+                number,
+                next_number,
+                end,
+                ..
+            } = match self.newest.clone() {
                 Some(newest) => newest,
-                None => self.list().await?,
+                None => self.list(cluster_id).await?,
             };
             if !self.has_conditional_create().await? {
                 self.ensure_single_writer(
@@ -238,10 +284,7 @@ impl<'a> Uploader<'a> {
                     }
                     let encoded = encoded.take().map_or_else(|| bucket.encode(&file), Ok)?;
                     let end = self.write(number, &file, encoded).await?;
-                    self.newest = Some(NewestTimeline {
-                        number,
-                        end: Ok(end),
-                    });
+                    self.set_end(end);
                     // If the other archiver created this file first, that archiver's next file will
                     // have the remaining changes.
                     self.wait_if_standby(spooled_at).await;
@@ -271,15 +314,17 @@ impl<'a> Uploader<'a> {
                 Ok(end) => self.gap_reason(end, &file).await?,
                 Err(reason) => reason,
             };
-            self.start_timeline(number, &file, reason).await?;
+            self.start_timeline(number, next_number, &file, reason)
+                .await?;
         }
     }
 
-    /// Starts the timeline after `number` at the base of `file`, unless another archiver has
-    /// already started it.
+    /// Starts the timeline `next_number`, which follows `number`, at the base of `file`, unless
+    /// another archiver has already started it.
     async fn start_timeline(
         &mut self,
         number: u32,
+        next_number: u32,
         file: &History,
         reason: StartReason,
     ) -> anyhow::Result<()> {
@@ -297,12 +342,17 @@ impl<'a> Uploader<'a> {
             time_ms,
             reason: reason.to_string(),
         };
-        let is_created = bucket.create_timeline(number + 1, &start).await?;
-        if is_created && matches!(reason, StartReason::EmptyArchive) {
+        let is_created = bucket.create_timeline(next_number, &start).await?;
+        if is_created
+            && matches!(
+                reason,
+                StartReason::EmptyArchive | StartReason::NewCluster(_)
+            )
+        {
             tracing::info!(revision = file.base.revision, "starting the archive");
         } else if is_created {
             tracing::warn!(
-                timeline = number + 1,
+                timeline = next_number,
                 %reason,
                 "the archive has a gap; starting a new timeline, which is a part of the archive \
                  without gaps"
@@ -432,10 +482,8 @@ impl<'a> Uploader<'a> {
     ) -> anyhow::Result<()> {
         if is_idle || now_ms() - self.heartbeat_ms >= self.intervals_ms(HEARTBEAT_INTERVALS) {
             let Archiver { bucket, spool, .. } = self.archiver;
-            let is_newest = bucket.timeline_start(timeline).await?.is_some()
-                && bucket.timeline_start(timeline + 1).await?.is_none();
             anyhow::ensure!(
-                is_newest,
+                self.is_newest(timeline, end.position.cluster_id).await?,
                 "timeline {timeline} is missing, or another archiver has started the next one"
             );
 
@@ -465,10 +513,7 @@ impl<'a> Uploader<'a> {
             self.heartbeat_ms = now_ms();
         }
 
-        self.newest = Some(NewestTimeline {
-            number: timeline,
-            end: Ok(end),
-        });
+        self.set_end(end);
         let Progress {
             archived,
             uploaded_ms,
@@ -484,6 +529,27 @@ impl<'a> Uploader<'a> {
             },
         ));
         Ok(())
+    }
+
+    /// Whether a timeline still exists, and the cluster has no later one.
+    async fn is_newest(&self, timeline: u32, cluster_id: u64) -> anyhow::Result<bool> {
+        let Archiver {
+            bucket, lineage, ..
+        } = self.archiver;
+        // The numbers in between may belong to other clusters, and may have expired.
+        let numbers = match lineage {
+            Some(_) => bucket.timeline_numbers().await?,
+            None => vec![timeline + 1],
+        };
+        for later in numbers.into_iter().filter(|it| *it > timeline) {
+            if bucket.timeline_start(later).await?.is_some()
+                && self.is_own(later, cluster_id).await?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(bucket.timeline_start(timeline).await?.is_some()
+            && self.is_own(timeline, cluster_id).await?)
     }
 
     async fn has_conditional_create(&mut self) -> anyhow::Result<bool> {
