@@ -1,14 +1,18 @@
 //! The agent, which runs in Jobs and init containers to back up, verify and restore data.
 
 mod history;
+mod restore;
+mod source;
+mod store_check;
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
 use k8s_openapi::jiff::Timestamp;
+use metastore_lineage::store::write_record;
 use metastore_object_stores::artifact;
 use metastore_operator_api::{BackupStore, names};
 use metastore_operator_core::{BackupOrigin, BackupReport, Manifest, VerifyReport};
@@ -42,8 +46,7 @@ const SNAPSHOT_ATTEMPTS: u32 = 3;
 struct AgentSettings {
     store: BackupStore,
     artifact: String,
-    /// Arguments for `metastore-history`. Empty if the Job operates on a backup instead of a
-    /// history archive.
+    /// Arguments for `metastore-history` in an undo, and in the daily test of the archive.
     history_flags: Vec<String>,
     cluster: String,
     endpoint: String,
@@ -53,15 +56,29 @@ struct AgentSettings {
     name: String,
     peer_url: String,
     config_file: PathBuf,
-    bump_revision: i64,
+    /// If absent, the new revision is derived from the clock.
+    bump_revision: Option<i64>,
+    /// The highest revision that the operator has seen in the cluster that is being replaced.
     min_revision: i64,
+    /// The ID of the cluster that an in-place restore has stopped.
+    replaces: Option<String>,
+    /// Whether restored data loses its authentication.
+    disable_auth: bool,
     key_file: Option<PathBuf>,
-    /// If set, `artifact` names the directory that holds a cluster's backups. The agent restores
-    /// the newest backup, or nothing if there is no backup.
+    /// If set, `artifact` names the directory of a cluster. The agent restores its newest data, or
+    /// nothing if it has none.
     latest_or_empty: bool,
-    /// The directory of this cluster's own backups, which take precedence over those in
-    /// `artifact`.
+    /// The directory of this cluster. Its data takes precedence over that in `artifact`.
     own_backups: Option<String>,
+    /// The directory of the cluster whose archive is restored, and the point in it.
+    history: Option<String>,
+    at: Option<String>,
+    /// An incarnation of the line to restore.
+    line: Option<String>,
+    /// The root of the store, as `metastore-history` takes it.
+    store_url: String,
+    /// The ID of the cluster whose store is checked.
+    cluster_id: String,
     /// Goes into the manifest of a new backup.
     origin: BackupOrigin,
 }
@@ -75,12 +92,6 @@ impl AgentSettings {
         let message = "the store's encryption Secret has no age.key";
         Ok(Some(key.context(message)?))
     }
-}
-
-/// Output of `snapshot status`.
-#[derive(Clone, Debug, Deserialize)]
-struct SnapshotStatus {
-    revision: i64,
 }
 
 /// Output of `hashkv`.
@@ -129,8 +140,15 @@ async fn run_command(command: AgentCommand) -> anyhow::Result<String> {
         AgentCommand::Verify => Ok(serde_json::to_string(&verify(&settings).await?)?),
         AgentCommand::Delete => delete(&settings).await,
         AgentCommand::TestRestore => Ok(serde_json::to_string(&test_restore(&settings).await?)?),
-        AgentCommand::Check => Ok(check(&settings).await?.to_string()),
-        AgentCommand::Restore => restore(&settings).await,
+        AgentCommand::Check => {
+            let store = open_store(&settings.store)?;
+            let exists = check_artifact(&settings, &*store, &settings.artifact).await?;
+            Ok(exists.to_string())
+        }
+        AgentCommand::CheckStore => Ok(serde_json::to_string(
+            &store_check::check_store(&settings).await?,
+        )?),
+        AgentCommand::Restore => restore::restore(&settings).await,
         AgentCommand::VerifyHistory => {
             Ok(serde_json::to_string(&history::verify(&settings).await?)?)
         }
@@ -144,8 +162,26 @@ fn open_store(store: &BackupStore) -> anyhow::Result<Arc<dyn ObjectStore>> {
     backup_store::location(store, &dir)?.open()
 }
 
+/// Writes the record of the cluster's restore, which may have been from another store, or with
+/// read-only credentials.
+async fn record_restore(
+    settings: &AgentSettings,
+    store: &dyn ObjectStore,
+    directory: &str,
+) -> anyhow::Result<()> {
+    let Some(record) = &settings.origin.lineage else {
+        return Ok(());
+    };
+    let record = serde_json::from_value(record.clone());
+    let record = record.context("`lineage` in the identity ConfigMap is malformed")?;
+    write_record(store, directory, &record).await
+}
+
 async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     let store = open_store(&settings.store)?;
+    if let Some(directory) = backup_store::directory_of(&settings.artifact) {
+        record_restore(settings, &*store, directory).await?;
+    }
     let file = settings.scratch_directory.join("snapshot.db");
 
     // A compaction or a write just after a snapshot has begun can make the hashes incomparable. If
@@ -375,36 +411,41 @@ async fn with_idle_timeout<T>(
         .map_err(|_| anyhow!("snapshot stalled: the member has sent nothing for {idle_timeout:?}"))
 }
 
-/// Exports a snapshot from the archive, or downloads an artifact and checks it against its
-/// manifest.
-async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<Manifest> {
-    if !settings.history_flags.is_empty() {
-        let report = history::export(settings, &[], target).await?;
-        return Ok(Manifest {
-            report,
-            ..Manifest::default()
-        });
-    }
-
+/// Downloads an artifact, and checks it against its manifest.
+async fn download_artifact(
+    settings: &AgentSettings,
+    name: &str,
+    target: &Path,
+) -> anyhow::Result<Manifest> {
     let store = open_store(&settings.store)?;
-    let Some(manifest) = backup_store::read_manifest(&*store, &settings.artifact).await? else {
-        bail!(
-            "{} has no manifest or does not exist, so the backup is incomplete",
-            settings.artifact
-        );
+    let Some(manifest) = backup_store::read_manifest(&*store, name).await? else {
+        bail!("{name} has no manifest or does not exist, so the backup is incomplete");
     };
 
-    let name = settings.artifact.clone();
     let sha256 = Some(manifest.report.sha256.clone());
     let file = std::fs::File::create(target)?;
-    artifact::download(&store, name, settings.encryption_key()?, sha256, file).await?;
+    artifact::download(
+        &store,
+        name.to_owned(),
+        settings.encryption_key()?,
+        sha256,
+        file,
+    )
+    .await?;
     Ok(manifest)
 }
 
 async fn test_restore(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
     let file = settings.scratch_directory.join("snapshot.db");
-    let manifest = download(settings, &file).await?;
-    restore_and_compare(settings, &file, &manifest.report).await
+    let report = if settings.history.is_some() {
+        let catalogs = source::Catalogs::read(settings).await?;
+        let fetched = source::fetch(settings, &catalogs, &file).await?;
+        fetched.context("the store has no data")?.report
+    } else {
+        let manifest = download_artifact(settings, &settings.artifact, &file).await?;
+        manifest.report
+    };
+    restore_and_compare(settings, &file, &report).await
 }
 
 async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
@@ -434,14 +475,16 @@ async fn mark_verified(settings: &AgentSettings) -> anyhow::Result<()> {
 
 /// Whether the artifact exists. If the store's key no longer decrypts it, that is an error rather
 /// than `false`, because retention must keep a backup that the old key can still restore.
-async fn check(settings: &AgentSettings) -> anyhow::Result<bool> {
-    let store = open_store(&settings.store)?;
-    let name = &settings.artifact;
-    if backup_store::read_manifest(&*store, name).await?.is_none() {
+async fn check_artifact(
+    settings: &AgentSettings,
+    store: &dyn ObjectStore,
+    name: &str,
+) -> anyhow::Result<bool> {
+    if backup_store::read_manifest(store, name).await?.is_none() {
         return Ok(false);
     }
 
-    artifact::check_key(&*store, name, settings.encryption_key()?)
+    artifact::check_key(store, name, settings.encryption_key()?)
         .await
         .with_context(|| format!("{name} exists, but cannot be restored with the store's key"))?;
     Ok(true)
@@ -536,145 +579,6 @@ async fn delete(settings: &AgentSettings) -> anyhow::Result<String> {
     Ok(format!("deleted {}", settings.artifact))
 }
 
-/// Restores a backup into the first member's data directory. Does nothing if the directory is not
-/// empty.
-async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
-    let target = &settings.data_directory;
-    let is_empty = std::fs::read_dir(target).map_or(true, |mut entries| entries.next().is_none());
-    if !is_empty {
-        return Ok("the volume already has data, so nothing is restored".into());
-    }
-
-    let config = std::fs::read_to_string(&settings.config_file)?;
-    let config_value = |key: &str| -> anyhow::Result<String> {
-        let line = config
-            .lines()
-            .find_map(|line| line.strip_prefix(&format!("{key}: ")))
-            .ok_or_else(|| anyhow!("{} has no {key}", settings.config_file.display()))?;
-        Ok(serde_json::from_str(line)?)
-    };
-    if config_value("initial-cluster-state")? != "new" {
-        bail!("this member has lost its data and may no longer bootstrap a cluster; replace it");
-    }
-
-    let parent = target.parent().unwrap_or(target);
-    let file = settings.scratch_directory.join("snapshot.db");
-    let partial_dir = parent.join("restore.partial");
-    let _ = std::fs::remove_dir_all(&partial_dir);
-
-    let mut source = settings.clone();
-    if settings.latest_or_empty {
-        let store = open_store(&settings.store)?;
-        let own_directory = settings.own_backups.as_ref().unwrap_or(&settings.artifact);
-        let latest = bootstrap_artifact(&*store, own_directory, &settings.artifact).await;
-        let Some(artifact) = latest.context("failed to choose a backup")? else {
-            return Ok(format!(
-                "{} has no backup: the cluster starts empty",
-                settings.artifact
-            ));
-        };
-        source.artifact = artifact;
-    }
-
-    let manifest = download(&source, &file).await?;
-    let report = &manifest.report;
-    // Verify an automatically selected backup, because it may not have passed its verification.
-    if settings.latest_or_empty {
-        let result = restore_and_compare(settings, &file, report).await;
-        result.with_context(|| format!("the latest backup, {}, is unusable", source.artifact))?;
-    }
-
-    let initial_cluster = format!("{}={}", settings.name, settings.peer_url);
-    let bump = settings
-        .bump_revision
-        .max(settings.min_revision - report.revision);
-    let bump_text = bump.to_string();
-    let token = config_value("initial-cluster-token")?;
-    let mut arguments = vec!["snapshot", "restore", path_str(&file)?];
-    arguments.extend(["--data-dir", path_str(&partial_dir)?]);
-    arguments.extend(["--name", settings.name.as_str()]);
-    arguments.extend(["--initial-cluster", initial_cluster.as_str()]);
-    arguments.extend(["--initial-cluster-token", token.as_str()]);
-    arguments.extend(["--initial-advertise-peer-urls", settings.peer_url.as_str()]);
-
-    // Keep the backup's users, but give root this cluster's password, since the old one may be
-    // lost.
-    let password_file = settings.scratch_directory.join("password");
-    let password_flag = format!("--root-password-file={}", path_str(&password_file)?);
-    match std::env::var("METASTORE_ROOT_PASSWORD") {
-        Ok(password) => {
-            write_secret(&password_file, &password)?;
-            arguments.push(&password_flag);
-        }
-        Err(_) => arguments.push("--disable-auth"),
-    }
-    if bump > 0 {
-        arguments.extend(["--bump-revision", &bump_text, "--mark-compacted"]);
-    }
-
-    let outcome = run_metastoreutl(&arguments).await;
-    for file in [&file, &password_file] {
-        let _ = std::fs::remove_file(file);
-    }
-    outcome.context("failed to restore the artifact")?;
-
-    let _ = std::fs::remove_dir(target);
-    std::fs::rename(&partial_dir, target)?;
-    Ok(format!(
-        "restored revision {} of {}",
-        report.revision, report.artifact
-    ))
-}
-
-/// Chooses the backup for `latestOrEmpty`. Backups in `own_directory` take precedence, because they
-/// include the writes made since the cluster was restored from `source`. `None` means that the
-/// cluster may start empty.
-///
-/// # Errors
-/// Fails if the backup store is unreadable, or has a history archive but no backup. The cluster
-/// must not start then.
-pub async fn bootstrap_artifact(
-    store: &dyn ObjectStore,
-    own_directory: &str,
-    source: &str,
-) -> anyhow::Result<Option<String>> {
-    for directory in [own_directory, source] {
-        if let Some(artifact) = latest_artifact(store, directory).await? {
-            return Ok(Some(artifact));
-        }
-        if backup_store::has_archive(store, directory).await? {
-            let archive = format!("{directory}/{}", names::HISTORY);
-            bail!(
-                "{directory} has a history archive but no backup: restore it with \
-                 bootstrap.restore.source.history, or delete {archive} from the store"
-            );
-        }
-    }
-    Ok(None)
-}
-
-/// Finds the newest complete backup in a cluster's directory. Fails if any manifest is unreadable.
-async fn latest_artifact(
-    store: &dyn ObjectStore,
-    directory: &str,
-) -> anyhow::Result<Option<String>> {
-    let backups = backup_store::list_backups(store, directory)
-        .await?
-        .into_iter();
-    let backups = backups.map(|backup| backup.map(|backup| (backup.taken_at, backup.artifact)));
-    let backups: Vec<_> = backups.collect::<anyhow::Result<_>>()?;
-    Ok(backups.into_iter().max().map(|(_, artifact)| artifact))
-}
-
-/// Writes a file that only its owner may read.
-fn write_secret(path: &Path, text: &str) -> std::io::Result<()> {
-    use std::io::Write as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
-    let mut options = std::fs::OpenOptions::new();
-    options.create(true).truncate(true).write(true).mode(0o600);
-    options.open(path)?.write_all(text.as_bytes())
-}
-
 fn path_str(path: &Path) -> anyhow::Result<&str> {
     path.to_str()
         .ok_or_else(|| anyhow!("{} is not valid UTF-8", path.display()))
@@ -682,6 +586,12 @@ fn path_str(path: &Path) -> anyhow::Result<&str> {
 
 /// Runs `metastoreutl` and returns its standard output.
 async fn run_metastoreutl(arguments: &[&str]) -> anyhow::Result<String> {
+    let output = metastoreutl_output(arguments).await?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Runs `metastoreutl`, and fails unless it succeeds.
+async fn metastoreutl_output(arguments: &[&str]) -> anyhow::Result<Output> {
     let binary = std::env::var("METASTORE_UTILITY").unwrap_or_else(|_| "metastoreutl".into());
     let output = tokio::process::Command::new(&binary)
         .args(arguments)
@@ -699,5 +609,5 @@ async fn run_metastoreutl(arguments: &[&str]) -> anyhow::Result<String> {
             last.join("; ")
         );
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(output)
 }

@@ -15,7 +15,7 @@ use metastore_operator_api::{JobPhase, MetaStoreCluster, names};
 use metastore_operator_core::{
     Action, LoginState, MemberObservation, PersistedState, StateUpdate, change_state,
 };
-use metastore_operator_resources::{Cluster, history_test_restore, string_map};
+use metastore_operator_resources::{Cluster, history_test_restore, store_check_job, string_map};
 
 use crate::context::Context;
 use crate::kubernetes::{
@@ -108,6 +108,7 @@ impl Applier<'_> {
             Action::DisableAuth => Ok(self.leader()?.disable_auth().await?),
             Action::Task { name, step } => return self.run_task_step(name, step).await,
             Action::VerifyHistory => self.verify_history().await,
+            Action::CheckStore { name } => self.check_store(name).await,
             Action::SetFinalizer { present } => self.set_finalizer(*present).await,
             Action::DeleteData => self.delete_data().await,
         };
@@ -416,6 +417,24 @@ impl Applier<'_> {
             &history_test_restore(self.cluster, uses_tls),
         )
         .await?;
+        Ok(())
+    }
+
+    async fn check_store(&self, name: &str) -> anyhow::Result<()> {
+        let persisted = self.persisted()?;
+        let mut stores = self.observed.observation.stores.iter();
+        let store = stores.find(|store| store.name == name);
+        let (store, id) = (store.zip(persisted.cluster_id))
+            .ok_or_else(|| anyhow!("the cluster does not use the backup store {name}"))?;
+        let lineage = persisted.lineage.as_ref();
+        let job = store_check_job(
+            self.cluster,
+            &store.job_name,
+            (name, &store.spec),
+            id,
+            lineage,
+        );
+        apply(&self.context.client, &job).await?;
         Ok(())
     }
 

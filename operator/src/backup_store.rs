@@ -4,15 +4,14 @@
 //! The manifest is written last and deleted first, so an artifact without one is incomplete.
 
 use anyhow::{Context as _, bail};
+use futures::TryStreamExt;
 use k8s_openapi::jiff::Timestamp;
+use metastore_lineage::store::{ARCHIVE_DIRECTORY, MANIFEST_SUFFIX, list_manifests};
 use metastore_object_stores::{Location, Service};
-use metastore_operator_api::{BackupStore, names};
+use metastore_operator_api::BackupStore;
 use metastore_operator_core::{Manifest, StoredBackup};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
-
-/// Appended to an artifact's name to form the name of its manifest.
-const MANIFEST_SUFFIX: &str = ".manifest.json";
 
 /// Returns the location of a store. `volume` is where the PVC of a `pvc` store is mounted.
 ///
@@ -115,19 +114,23 @@ pub async fn list_clusters(store: &dyn ObjectStore) -> anyhow::Result<Vec<String
     Ok(clusters)
 }
 
-/// Whether the directory `<namespace>/<cluster>` has a history archive.
-///
-/// # Errors
-/// Fails if the store is unreadable.
-pub async fn has_archive(store: &dyn ObjectStore, directory: &str) -> anyhow::Result<bool> {
-    let archive = Path::from(format!("{directory}/{}", names::HISTORY));
-    // The archive's data is in subdirectories. Top-level files may exist before the cluster has
-    // bootstrapped.
-    Ok(!store
-        .list_with_delimiter(Some(&archive))
-        .await?
-        .common_prefixes
-        .is_empty())
+/// Returns the directory `<namespace>/<cluster>` of an artifact. `None` if its path is too short,
+/// because it was put there by hand.
+pub(crate) fn directory_of(artifact: &str) -> Option<&str> {
+    artifact.rsplitn(3, '/').nth(2)
+}
+
+/// Whether the archive in the directory `<namespace>/<cluster>` has a change file.
+pub(crate) async fn has_archived_changes(
+    store: &dyn ObjectStore,
+    directory: &str,
+) -> anyhow::Result<bool> {
+    let archive = Path::from(format!("{directory}/{ARCHIVE_DIRECTORY}"));
+    let is_change = |file: ObjectMeta| {
+        let parent = file.location.as_ref().rsplit('/').nth(1);
+        std::future::ready(matches!(parent, Some("changes" | "hours")))
+    };
+    Ok(store.list(Some(&archive)).try_any(is_change).await?)
 }
 
 /// Lists the complete backups in the directory `<namespace>/<cluster>`. An entry is an error if its
@@ -140,19 +143,8 @@ pub async fn list_backups(
     directory: &str,
 ) -> anyhow::Result<Vec<anyhow::Result<StoredBackup>>> {
     let mut backups = Vec::new();
-    let directories = store
-        .list_with_delimiter(Some(&directory.into()))
-        .await?
-        .common_prefixes;
-    for directory in directories
-        .iter()
-        .filter(|path| path.filename() != Some(names::HISTORY))
-    {
-        for object in store.list_with_delimiter(Some(directory)).await?.objects {
-            if let Some(artifact) = object.location.as_ref().strip_suffix(MANIFEST_SUFFIX) {
-                backups.push(read_backup(store, artifact, &object).await);
-            }
-        }
+    for (artifact, manifest) in list_manifests(store, directory).await? {
+        backups.push(read_backup(store, &artifact, &manifest).await);
     }
     Ok(backups)
 }

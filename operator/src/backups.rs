@@ -233,6 +233,8 @@ struct SourceCluster {
     spec: ClusterSpec,
     /// Only observed if the Job has yet to be started.
     members: Vec<MemberObservation>,
+    /// The record of the cluster's restore. Only observed if the Job has yet to be started.
+    lineage: Option<serde_json::Value>,
 }
 
 impl SourceCluster {
@@ -246,6 +248,7 @@ impl SourceCluster {
                 spec: object.spec.clone(),
                 object,
                 members: Vec::new(),
+                lineage: None,
             });
         }
 
@@ -256,6 +259,7 @@ impl SourceCluster {
             object,
             spec: effective.spec,
             members: view.observation.members,
+            lineage: view.observation.persisted.and_then(|it| it.lineage),
         })
     }
 
@@ -404,6 +408,9 @@ fn build_job(
             let origin = BackupOrigin {
                 schedule: backup.labels().get(names::SCHEDULE_LABEL).cloned(),
                 settings: restore_settings(&cluster.spec),
+                is_safety_backup: (backup.labels().get(names::PURPOSE_LABEL))
+                    .is_some_and(|purpose| purpose == names::SAFETY_BACKUP),
+                lineage: cluster.lineage.clone(),
             };
             let uses_tls = cluster.uses_tls(member);
             let cluster = cluster.builder_input(context, namespace);

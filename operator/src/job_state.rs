@@ -41,6 +41,29 @@ pub(crate) async fn read_job_state(
     owner_uid: &str,
     read_report: impl FnOnce(&str) -> serde_json::Result<JobReport>,
 ) -> kube::Result<JobState> {
+    read_job(client, namespace, name, owner_uid, read_report, true).await
+}
+
+/// Like [`read_job_state`], but a Job that is waiting counts as running. That needs no Events,
+/// which no cache has.
+pub(crate) async fn read_job_outcome(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    owner_uid: &str,
+    read_report: impl FnOnce(&str) -> serde_json::Result<JobReport>,
+) -> kube::Result<JobState> {
+    read_job(client, namespace, name, owner_uid, read_report, false).await
+}
+
+async fn read_job(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    owner_uid: &str,
+    read_report: impl FnOnce(&str) -> serde_json::Result<JobReport>,
+    explains_waiting: bool,
+) -> kube::Result<JobState> {
     let api: Api<Job> = Api::namespaced(client.clone(), namespace);
     let Some(job) = api.get_opt(name).await? else {
         return Ok(JobState::Missing);
@@ -88,6 +111,9 @@ pub(crate) async fn read_job_state(
         return Ok(JobState::Failed(text.unwrap_or_else(no_message)));
     }
 
+    if !explains_waiting {
+        return Ok(JobState::Running);
+    }
     let newest = pods
         .iter()
         .max_by_key(|pod| pod.creation_timestamp().map(|time| time.0));

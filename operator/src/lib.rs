@@ -46,8 +46,7 @@ pub use kubernetes::format_error_chain;
 #[doc(hidden)]
 pub mod testing {
     pub use crate::agent::{
-        HashKv, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare_hashes, download_snapshot,
-        wait_until_reachable,
+        HashKv, SNAPSHOT_IDLE_TIMEOUT, compare_hashes, download_snapshot, wait_until_reachable,
     };
     pub use crate::backups::{reconcile_backup_once, reconcile_task_once};
     pub use crate::certificates::{

@@ -9,6 +9,7 @@ mod members;
 mod objects;
 mod revisions;
 mod secrets;
+mod stores;
 mod tasks;
 mod volumes;
 
@@ -19,9 +20,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ListParams, ObjectList};
 use kube::{Client, ResourceExt};
-use metastore_operator_api::{
-    BackupStore, ClusterSpec, DEFAULT_BUMP_REVISION, MetaStoreCluster, names,
-};
+use metastore_operator_api::{BackupStore, ClusterSpec, MetaStoreCluster, names};
 use metastore_operator_core::{
     MAX_PASSWORD_BYTES, MemberObservation, NodeObservation, Observation, PersistedState,
     SpecContext,
@@ -249,6 +248,8 @@ pub(crate) async fn observe(
         ..Observation::default()
     };
 
+    observation.stores = stores::observe(context, cluster, &observation).await?;
+
     let in_place = persisted.as_ref().and_then(in_place_restore);
     let restore = in_place.or(bootstrap_restore.and_then(Result::ok));
     if let Some(restore) = &restore {
@@ -380,7 +381,8 @@ fn in_place_restore(persisted: &PersistedState) -> Option<SeedRestore> {
     let record = persisted.restore.as_ref()?;
     Some(SeedRestore {
         source: record.source.clone(),
-        bump_revision: DEFAULT_BUMP_REVISION,
+        bump_revision: None,
+        replaces: Some(record.cluster_id),
         min_revision: record.min_revision,
         is_latest_or_empty: false,
     })

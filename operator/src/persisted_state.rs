@@ -48,6 +48,7 @@ pub fn read(map: &ConfigMap) -> anyhow::Result<PersistedState> {
             .as_ref()
             .and_then(|data| data.get("restoredFrom"))
             .cloned(),
+        lineage: json(map, "lineage")?,
         good_spec_uid: text("goodSpecUID").unwrap_or_default(),
         mirror_uid: text("mirrorUID").unwrap_or_default(),
         access: json(map, "access")?,
@@ -126,6 +127,7 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         succeeded_tasks,
         rebalance_attempts,
         restored_from,
+        lineage,
         good_spec_uid,
         mirror_uid,
         access,
@@ -161,6 +163,7 @@ pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
         ("succeededTasks", json_unless_default(succeeded_tasks)),
         ("rebalanceAttempts", json_unless_default(rebalance_attempts)),
         ("restoredFrom", restored_from.clone()),
+        ("lineage", json_unless_default(lineage)),
         (
             "goodSpecUID",
             Some(good_spec_uid.clone()).filter(|uid| !uid.is_empty()),

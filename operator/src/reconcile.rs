@@ -12,8 +12,8 @@ use kube::runtime::events::EventType;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{BackupStore, ClusterStatus, MetaStoreCluster, names};
 use metastore_operator_core::{
-    Action, ClusterName, Decision, EffectiveSpec, Observation, ReconcileFailure, StartMode,
-    StatusChange, StorageEvent, Warning, decide, new_warnings, status_after_action,
+    Action, ClusterName, Decision, EffectiveSpec, Observation, ReconcileFailure, RestoreProgress,
+    StartMode, StatusChange, StorageEvent, Warning, decide, new_warnings, status_after_action,
     status_after_failed_observation, storage_events,
 };
 use metastore_operator_resources::{Cluster, has_pod_monitor};
@@ -508,12 +508,10 @@ fn bootstrap_restore_result<'a>(action: &Action, observed: &'a Observation) -> O
     else {
         return None;
     };
-    observed
-        .member(name)?
-        .pod
-        .as_ref()?
-        .restore_result
-        .as_deref()
+    match observed.member(name)?.pod.as_ref()?.restore.as_ref()? {
+        RestoreProgress::Done { message, .. } => Some(message),
+        RestoreProgress::Pending(_) => None,
+    }
 }
 
 /// Whether it is time to write a status in which only counters have changed. The time of the last

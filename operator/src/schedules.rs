@@ -236,7 +236,11 @@ fn observe(schedule: &MetaStoreBackupSchedule, related: &Related) -> ScheduleObs
             && backup.spec.cluster_ref == schedule.spec.cluster_ref
     });
 
+    let cluster_status = related.cluster.iter().filter_map(|it| it.status.as_ref());
+    let mut checks = cluster_status.flat_map(|status| &status.stores);
+
     ScheduleObservation {
+        store_check: (checks.find(|it| it.name == schedule.spec.store_ref.name)).cloned(),
         in_use: backups
             .clone()
             .filter(|it| related.restoring.uses(it) || may_come_back(it, Timestamp::now()))

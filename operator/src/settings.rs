@@ -109,6 +109,8 @@ pub enum AgentCommand {
     Verify,
     /// Report whether a backup exists.
     Check,
+    /// Report whether a cluster can write to a backup store, and could be recovered from it.
+    CheckStore,
     /// Delete a backup from the backup store.
     Delete,
     /// Restore a backup into an empty data directory.

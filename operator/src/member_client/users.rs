@@ -41,13 +41,7 @@ impl MemberClient {
     ) -> Result<(), CallError> {
         let managed_role = managed_role_name(name);
         match change.clone() {
-            UserChange::AddRole => {
-                let role = pb::AuthRoleAddRequest { name: managed_role };
-                let request = self.request(role, CHANGE_TIMEOUT);
-                ignore_already_exists(
-                    with_timeout(CHANGE_TIMEOUT, self.auth().role_add(request)).await,
-                )?;
-            }
+            UserChange::AddRole => self.add_role(managed_role).await?,
             UserChange::Grant(range, access) => {
                 let grant = pb::AuthRoleGrantPermissionRequest {
                     name: managed_role,
@@ -83,7 +77,18 @@ impl MemberClient {
         let user = pb::AuthUserDeleteRequest { name: name.into() };
         let request = self.request(user, CHANGE_TIMEOUT);
         none_if_missing(with_timeout(CHANGE_TIMEOUT, self.auth().user_delete(request)).await)?;
-        let role = managed_role_name(name);
+        self.remove_role(managed_role_name(name)).await
+    }
+
+    /// Creates a role without permissions. Idempotent.
+    pub(crate) async fn add_role(&self, name: String) -> Result<(), CallError> {
+        let request = self.request(pb::AuthRoleAddRequest { name }, CHANGE_TIMEOUT);
+        ignore_already_exists(with_timeout(CHANGE_TIMEOUT, self.auth().role_add(request)).await)?;
+        Ok(())
+    }
+
+    /// Deletes a role. Idempotent.
+    pub(crate) async fn remove_role(&self, role: String) -> Result<(), CallError> {
         let request = self.request(pb::AuthRoleDeleteRequest { role }, CHANGE_TIMEOUT);
         none_if_missing(with_timeout(CHANGE_TIMEOUT, self.auth().role_delete(request)).await)?;
         Ok(())

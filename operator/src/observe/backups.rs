@@ -47,6 +47,7 @@ pub(crate) async fn observe(
         if let Err(error) = context.backup_store(namespace, name).await? {
             observed.schedule_problem = Some((error.reason(), error.to_string()));
         }
+        observed.schedule_stores.push(name.clone());
     }
     Ok(observed)
 }
@@ -80,6 +81,7 @@ pub fn summarize(
         last_verified: all.last_verified,
         last_failed: all.last_failed,
         verification_failed: all.verification_failed,
+        unreadable: all.unreadable,
         ..BackupsObservation::default()
     };
 
@@ -170,6 +172,8 @@ struct Outcomes {
     verified_at: Option<Timestamp>,
     /// Only a backup of the running cluster protects its data.
     last_verified: Option<BackupSummary>,
+    /// Why the last check could not read `last_verified`, if it could not.
+    unreadable: Option<String>,
     last_failed: Option<String>,
     verification_failed: Option<String>,
 }
@@ -211,6 +215,16 @@ impl Outcomes {
                         revision: status.revision.unwrap_or(0),
                         recovery_point: Time(taken_at),
                     });
+                    let mut all = status.conditions.iter();
+                    let stored = all.find(|it| it.type_ == conditions::STORED);
+                    let failure = stored.filter(|it| it.reason == reasons::ARTIFACT_UNAVAILABLE);
+                    outcomes.unreadable = failure.map(|it| {
+                        format!(
+                            "the backup {} failed its check: {}",
+                            backup.name_any(),
+                            it.message
+                        )
+                    });
                 }
             }
         }
@@ -234,8 +248,8 @@ pub(crate) async fn seed_restore(
         RestoreSourceSpec {
             store_ref: latest.store_ref.clone(),
             artifact,
-            history: None,
-            at: None,
+            line: latest.line.clone(),
+            ..RestoreSourceSpec::default()
         }
     });
     let source = restore.source.as_ref().or(latest.as_ref());
@@ -249,6 +263,7 @@ pub(crate) async fn seed_restore(
         source,
         bump_revision: restore.bump_revision,
         min_revision: 0,
+        replaces: None,
         is_latest_or_empty: latest.is_some(),
     })))
 }
@@ -278,8 +293,7 @@ pub(crate) async fn resolve_source(
             RestoreSourceSpec {
                 store_ref: backup.spec.store_ref,
                 artifact,
-                history: None,
-                at: None,
+                ..RestoreSourceSpec::default()
             }
         }
     };

@@ -9,7 +9,8 @@ use k8s_openapi::jiff::Timestamp;
 use kube::{Client, ResourceExt};
 use metastore_operator_api::names;
 use metastore_operator_core::{
-    MemberObservation, MemberPhase, PodObservation, Probe, StorageState, WaitingReason,
+    MemberObservation, MemberPhase, PodObservation, Probe, RestoreProgress, StorageState,
+    WaitingReason,
 };
 use metastore_operator_resources::{
     CONFIG_FILE, Cluster, MemberStart, SeedRestore, config_file, initial_cluster_for_new_member,
@@ -80,7 +81,7 @@ pub(crate) fn member(
 }
 
 /// Gives a member an outdated template hash if it is restoring with an earlier spec of the backup
-/// store. The user has probably corrected the store because the restore fails.
+/// store, or another line. The user has probably corrected that because the restore fails.
 pub(crate) fn mark_outdated_restores(
     members: &mut [MemberObservation],
     sets: &[StatefulSet],
@@ -201,12 +202,12 @@ pub fn observe_pod(pod: &Pod) -> PodObservation {
             .cloned()
             .unwrap_or_default(),
         waiting_reason: waiting_reason(pod),
-        restore_result: restore_result(pod),
+        restore: restore_progress(pod),
         node_unresponsive_since: node_unresponsive_since(pod),
     }
 }
 
-fn restore_result(pod: &Pod) -> Option<String> {
+fn restore_progress(pod: &Pod) -> Option<RestoreProgress> {
     let mut containers = pod
         .status
         .as_ref()?
@@ -214,11 +215,20 @@ fn restore_result(pod: &Pod) -> Option<String> {
         .iter()
         .flatten();
     let restore = containers.find(|container| container.name == names::RESTORE_CONTAINER)?;
-    let termination = restore.state.as_ref()?.terminated.as_ref()?;
-    if termination.exit_code != 0 {
-        return None;
-    }
-    termination.message.clone()
+    let [current, previous] = [&restore.state, &restore.last_state]
+        .map(|state| state.as_ref().and_then(|state| state.terminated.as_ref()));
+
+    let Some(success) = current.filter(|it| it.exit_code == 0) else {
+        let failure = current.or(previous).filter(|it| it.exit_code != 0);
+        let error = failure.and_then(|it| it.message.clone());
+        return Some(RestoreProgress::Pending(error.filter(|it| !it.is_empty())));
+    };
+    let text = success.message.as_deref().unwrap_or_default();
+    let (message, record) = text.split_once('\n').unwrap_or((text, ""));
+    Some(RestoreProgress::Done {
+        message: message.to_owned(),
+        lineage: serde_json::from_str(record).ok(),
+    })
 }
 
 /// When the server container started. `None` if it is not running or has restarted.

@@ -28,6 +28,11 @@ use crate::member_client::{CallError, MemberClient};
 use crate::persisted_state::{self, MANAGED_USERS_KEY};
 use crate::random::random_string;
 
+/// Prefix of the empty role `PREFIX/NAMESPACE/CLUSTER/USER`, which says that the operator has
+/// generated the user's password for that cluster. It is part of the data, and so survives the loss
+/// of everything in Kubernetes.
+const GENERATED_ROLE_PREFIX: &str = "metastore-operator-generated/";
+
 /// Changes one cluster's users during one sync.
 pub(super) struct AdminSession<'a> {
     context: &'a Context,
@@ -37,6 +42,8 @@ pub(super) struct AdminSession<'a> {
     record: ManagedUsers,
     /// The metadata of the identity ConfigMap that `record` is from. `None` if it is missing.
     identity: Option<ObjectMeta>,
+    /// The roles with [`GENERATED_ROLE_PREFIX`]. `None` until the roles have been listed.
+    generated_roles: Option<Vec<String>>,
     is_member_available: bool,
 }
 
@@ -47,6 +54,8 @@ struct Login {
     applied: AppliedPassword,
     /// Whether the user's password needs no change.
     is_current: bool,
+    /// Whether the operator has generated the password, and keeps it in the user's Secret.
+    is_generated: bool,
     /// A remark about the Secret, for the status.
     remark: Option<String>,
 }
@@ -70,6 +79,7 @@ impl<'a> AdminSession<'a> {
             secrets,
             record: record.for_cluster(cluster.uid),
             identity: identity.map(|map| map.metadata),
+            generated_roles: None,
             is_member_available: true,
         })
     }
@@ -163,6 +173,10 @@ impl<'a> AdminSession<'a> {
         let client = self.admin.client;
         let roles = client.roles().await;
         let roles = self.check_member(roles).await?;
+        let generated = roles
+            .iter()
+            .filter(|it| it.starts_with(GENERATED_ROLE_PREFIX));
+        self.generated_roles = Some(generated.cloned().collect());
 
         // Only consider users that have the operator's role. Any other user was created by an
         // administrator, even if its name is in the record.
@@ -187,7 +201,12 @@ impl<'a> AdminSession<'a> {
                 );
             }
             tracing::info!(namespace, cluster, user, "removing a user");
-            let result = client.remove_user(&user).await;
+            // The user's own role goes last, because it is what makes the next sync try again.
+            let unmarked = self.mark_generated(&user, false).await;
+            let result = match unmarked {
+                Ok(()) => client.remove_user(&user).await,
+                Err(error) => Err(error),
+            };
             if let Err(error) = self.check_member(result).await {
                 // There is no object left whose status could report this.
                 let note =
@@ -252,7 +271,13 @@ impl<'a> AdminSession<'a> {
         let is_takeover = exists && !self.owns_password(user);
 
         // Access is taken away even if there is no usable password.
+        let was_recovered = exists && self.reclaim_recovered_user(user).await?;
         let login = self.take_charge(user, exists).await;
+        let mut marked = Ok(());
+        if let Ok(login) = &login {
+            let result = self.mark_generated(&name, login.is_generated).await;
+            marked = self.check_member(result).await;
+        }
         let changed = self
             .change_user(user, &observed, login.as_ref().ok(), is_takeover, applied)
             .await;
@@ -260,16 +285,24 @@ impl<'a> AdminSession<'a> {
         // A user with a certificate needs no warning, because nobody relies on its random password.
         let has_replaced = applied.is_some() && login.as_ref().is_ok_and(|it| !it.is_current);
         if is_takeover && has_replaced && user.spec.authentication == Authentication::Password {
-            let note = format!(
-                "the existing user {name} had a different password, which was replaced with the \
-                 one in the Secret {}",
-                names::user_secret(&user.name_any())
-            );
-            let reason = reasons::PASSWORD_REPLACED;
+            let secret = names::user_secret(&user.name_any());
+            let (reason, note) = if was_recovered {
+                let note = format!(
+                    "the generated password of the restored user {name} was lost with its Secret, \
+                     so the Secret {secret} has a new one"
+                );
+                (reasons::PASSWORD_REGENERATED, note)
+            } else {
+                let note = format!(
+                    "the existing user {name} had a different password, which was replaced with \
+                     the one in the Secret {secret}"
+                );
+                (reasons::PASSWORD_REPLACED, note)
+            };
             publish(self.context, user, EventType::Warning, reason, &note).await;
         }
         let login = login?;
-        changed?;
+        changed.and(marked)?;
 
         // Issue the certificate only now, when it is certain that this object owns the user name.
         if user.spec.authentication == Authentication::Certificate {
@@ -277,6 +310,54 @@ impl<'a> AdminSession<'a> {
             self.secrets.sync_certificate(user, existing).await?;
         }
         Ok(login.remark)
+    }
+
+    fn generated_role(&self, user: &str) -> String {
+        let Cluster {
+            namespace, name, ..
+        } = self.cluster;
+        format!("{GENERATED_ROLE_PREFIX}{namespace}/{name}/{user}")
+    }
+
+    /// Whether the data says that a cluster of this name has generated the user's password.
+    fn is_marked_generated(&self, user: &str) -> bool {
+        let roles = self.generated_roles.as_ref();
+        roles.is_some_and(|roles| roles.contains(&self.generated_role(user)))
+    }
+
+    /// Records in the data whether this cluster has generated a user's password. The marks of other
+    /// clusters go, because the password is no longer theirs.
+    async fn mark_generated(&self, user: &str, is_generated: bool) -> Result<(), CallError> {
+        let Some(roles) = &self.generated_roles else {
+            return Ok(());
+        };
+        let wanted = is_generated.then(|| self.generated_role(user));
+        for role in roles {
+            if role.splitn(4, '/').nth(3) == Some(user) && Some(role) != wanted.as_ref() {
+                self.admin.client.remove_role(role.clone()).await?;
+            }
+        }
+        match wanted.filter(|role| !roles.contains(role)) {
+            Some(role) => self.admin.client.add_role(role).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Records an existing user as created by the operator, if the cluster was recovered under its
+    /// old name and the Secret with the user's generated password is lost. The applications took
+    /// the password from that Secret, so they lose nothing. Returns whether that is the case.
+    async fn reclaim_recovered_user(&mut self, user: &MetaStoreUser) -> anyhow::Result<bool> {
+        let name = user.login_name();
+        let is_recovered = self.cluster.spec.bootstrap.restore.is_some()
+            && user.spec.authentication == Authentication::Password
+            && self.is_marked_generated(&name)
+            && !self.record.may_generate_password(&name);
+        if !is_recovered || !matches!(self.secrets.read(user).await, Ok(None)) {
+            return Ok(false);
+        }
+        let record = self.record.with_user(&name, &uid_of(user), false)?;
+        self.save(record).await?;
+        Ok(true)
     }
 
     /// Whether this object has put its password into effect in this cluster.
@@ -309,6 +390,7 @@ impl<'a> AdminSession<'a> {
                     is_current: exists
                         && (!may_generate || applied_password(user) == Some(&applied)),
                     applied,
+                    is_generated: false,
                     remark: None,
                 }
             }
@@ -351,7 +433,8 @@ impl<'a> AdminSession<'a> {
         let is_current = exists && (is_known || accepts(client, &name, &password).await?);
 
         let manager = secret.labels().get(names::MANAGED_BY_LABEL);
-        if is_adoption && !is_current && manager.is_some_and(|it| it == names::MANAGED_BY) {
+        let is_own_secret = manager.is_some_and(|it| it == names::MANAGED_BY);
+        if is_adoption && !is_current && is_own_secret {
             let message = format!(
                 "the user {name} already exists, and its password differs from the generated one \
                  in the Secret {secret_name}. Put the user's password into that Secret, or replace \
@@ -364,6 +447,7 @@ impl<'a> AdminSession<'a> {
             password,
             applied,
             is_current,
+            is_generated: is_own_secret && (may_generate || self.is_marked_generated(&name)),
             remark,
         })
     }

@@ -12,8 +12,8 @@ use futures::StreamExt;
 use k8s_openapi::jiff::Timestamp;
 use metastore_operator::backup_store;
 use metastore_operator::testing::{
-    HashKv, MemberClient, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare_hashes,
-    download_snapshot, wait_until_reachable,
+    HashKv, MemberClient, SNAPSHOT_IDLE_TIMEOUT, compare_hashes, download_snapshot,
+    wait_until_reachable,
 };
 use metastore_operator_core::{BackupReport, Manifest};
 use metastore_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, SnapshotResponse};
@@ -53,14 +53,14 @@ async fn faulty_member(disconnects: bool) -> MemberClient {
 
 /// Runs a command of the agent, with `dir` as its backup store and scratch space. Returns the
 /// termination message, as `Err` if the command failed. `settings.environment` has extra variables.
-async fn run_agent(dir: &Path, command: &str, mut settings: Value) -> Result<String, String> {
+pub(crate) async fn run_agent(dir: &Path, command: &str, changes: Value) -> Result<String, String> {
     let config = "initial-cluster-state: \"new\"\ninitial-cluster-token: \"t\"\n";
     std::fs::write(dir.join("config"), config).unwrap();
-    let common = json!({
+    let mut settings = json!({
         "store": {"pvc": {"claimName": "b"}}, "name": "m", "peerUrl": "http://localhost:2380",
         "scratchDirectory": dir, "dataDirectory": dir.join("data"), "configFile": dir.join("config"),
     });
-    json_patch::merge(&mut settings, &common);
+    json_patch::merge(&mut settings, &changes);
 
     let mut agent = tokio::process::Command::new("metastore-operator");
     agent
@@ -132,66 +132,52 @@ async fn new_pod_retries_until_the_member_is_reachable() {
 }
 
 #[tokio::test]
-async fn bootstrap_selects_newest_complete_backup_across_cluster_ids() {
+async fn latest_or_empty_starts_empty_only_if_the_store_shows_no_data() {
     let directory = tempfile::tempdir().unwrap();
-    let store = object_store::local::LocalFileSystem::new_with_prefix(directory.path()).unwrap();
+    let dir = directory.path();
     let write = |path: &str, content: &str| {
-        let path = directory.path().join(path);
+        let path = dir.join(path);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, content).unwrap();
     };
+    // The artifacts are missing, so the error names the one that was chosen.
+    let restore = async |own: &str, source: &str| {
+        let settings = json!({"ownBackups": own, "artifact": source, "latestOrEmpty": true});
+        run_agent(dir, "restore", settings).await
+    };
+    let assert_fails = async |own, source, text: &str| {
+        let error = restore(own, source).await.unwrap_err();
+        assert!(error.contains(text), "{error}");
+    };
 
-    assert_eq!(
-        bootstrap_artifact(&store, "n/c", "n/c").await.unwrap(),
-        None
+    write("n/c/1/incomplete.db", "");
+    write("n/c/history/000001/timeline.json", "");
+    assert!(
+        restore("n/c", "n/c")
+            .await
+            .unwrap()
+            .ends_with("starts empty")
     );
 
     // Write the newer backup of `n/c` first. File times can be out of order after a backup store
     // has been copied.
-    for (artifact, second) in [("n/c/1/a.db", 30), ("n/c/2/b.db", 20), ("n/c2/3/c.db", 40)] {
-        let created_at = Timestamp::from_second(second).ok();
+    for (artifact, hour) in [("n/c/1/a.db", 3), ("n/c/1/b.db", 2), ("n/c2/3/c.db", 4)] {
         let report = BackupReport {
-            created_at,
+            created_at: Timestamp::from_second(hour * 3600).ok(),
+            revision: 2,
             ..BackupReport::default()
         };
-        write(
-            &format!("{artifact}.manifest.json"),
-            &serde_json::to_string(&report).unwrap(),
-        );
+        let manifest = serde_json::to_string(&report).unwrap();
+        write(&format!("{artifact}.manifest.json"), &manifest);
     }
-    write("n/c/2/incomplete.db", "");
-    assert_eq!(
-        bootstrap_artifact(&store, "n/c", "n/c")
-            .await
-            .unwrap()
-            .as_deref(),
-        Some("n/c/1/a.db")
-    );
+    assert_fails("n/c", "n/c", "n/c/1/a.db").await;
+    assert_fails("n/c", "n/c2", "n/c/1/a.db").await;
+    assert_fails("n/new", "n/c2", "n/c2/3/c.db").await;
 
-    let choose_backup =
-        async |own_directory| bootstrap_artifact(&store, own_directory, "n/c2").await;
-    write("n/new/history/retention.json", "");
-    assert_eq!(
-        choose_backup("n/new").await.unwrap().as_deref(),
-        Some("n/c2/3/c.db")
-    );
-    assert_eq!(
-        choose_backup("n/c").await.unwrap().as_deref(),
-        Some("n/c/1/a.db")
-    );
-
-    write("n/new/history/1/segment", "");
-    assert!(
-        choose_backup("n/new")
-            .await
-            .unwrap_err()
-            .to_string()
-            .contains("history archive")
-    );
-    assert!(bootstrap_artifact(&store, "n/new", "n/new").await.is_err());
-
+    write("n/new/history/000001/changes/2.zst", "");
+    assert_fails("n/new", "n/new", "changes but no snapshot").await;
     write("n/c/2/damaged.db.manifest.json", "{");
-    assert!(bootstrap_artifact(&store, "n/c", "n/c").await.is_err());
+    assert_fails("n/c", "n/c", "damaged.db.manifest.json is malformed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -113,6 +113,7 @@ impl Node {
         }
 
         command.env("PATH", server_under_test().path().parent().unwrap());
+        command.env("METASTORE_BACKUP_DIRECTORY", dir.join("backups"));
         command.env("METASTORE_TERMINATION_LOG", dir.join("message"));
         command.stdin(Stdio::null()).kill_on_drop(true);
         command

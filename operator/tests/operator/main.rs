@@ -10,6 +10,7 @@ mod history;
 mod idle;
 mod probes;
 mod reconcile;
+mod recovery;
 mod schemas;
 mod units;
 

@@ -49,6 +49,7 @@ fn persisted_state_round_trips_through_its_config_map() {
         survivor: None,
         reclaim_started_at: Some(now),
         restored_from: Some(String::new()),
+        lineage: Some(json!({"id": "7"})),
         mirror_uid: "m".into(),
         access: Some(metastore_operator_api::MetaStoreCluster::default().access()),
         good_spec: Some("{}".into()),
@@ -181,6 +182,26 @@ fn recreated_backups_are_ordered_by_start_time() {
     ];
     let summary = summarize_backups(backups, &[], Some("7"), now.parse().unwrap());
     assert_eq!(summary.last_verified.unwrap().last_verified, "new");
+}
+
+#[test]
+fn a_verified_backup_that_its_check_cannot_read_is_reported() {
+    let now = "2026-12-04T12:00:00Z";
+    let condition = |kind: &str, status: &str, reason: &str| json!({"type": kind, "status": status, "reason": reason, "message": "another key", "lastTransitionTime": now});
+    for (reason, is_reported) in [("Unknown", false), ("ArtifactUnavailable", true)] {
+        let conditions = [
+            condition("Verified", "True", ""),
+            condition("Stored", "Unknown", reason),
+        ];
+        let backup = serde_json::from_value(json!({
+            "apiVersion": "metastore.io/v1alpha1", "kind": "MetaStoreBackup", "metadata": {"name": "b"},
+            "spec": {"clusterRef": {"name": "c"}, "storeRef": {"name": "s"}},
+            "status": {"phase": "Succeeded", "clusterID": "7", "conditions": conditions},
+        }));
+        let summary =
+            summarize_backups(vec![backup.unwrap()], &[], Some("7"), now.parse().unwrap());
+        assert_eq!(summary.unreadable.is_some(), is_reported);
+    }
 }
 
 #[test]

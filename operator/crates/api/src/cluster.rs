@@ -89,7 +89,7 @@ use crate::{extra_config, formats, names};
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.replicas in [1, 3, 5, 7]").message("replicas must be 1, 3, 5 or 7: an even number survives no more failures than the odd number below it").field_path(".replicas"))]
-#[x_kube(validation = Rule::new("self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))").message("bootstrap is immutable, except that restore may be removed and mirror.allowAnonymousClients may change: create a new cluster instead").field_path(".bootstrap"))]
+#[x_kube(validation = Rule::new("self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.restore) && has(oldSelf.bootstrap.restore) && ((has(self.bootstrap.restore.backupRef) && has(oldSelf.bootstrap.restore.backupRef) && self.bootstrap.restore.backupRef == oldSelf.bootstrap.restore.backupRef) || (has(self.bootstrap.restore.source) && has(oldSelf.bootstrap.restore.source) && self.bootstrap.restore.source.storeRef == oldSelf.bootstrap.restore.source.storeRef && (has(self.bootstrap.restore.source.artifact) ? has(oldSelf.bootstrap.restore.source.artifact) && self.bootstrap.restore.source.artifact == oldSelf.bootstrap.restore.source.artifact : !has(oldSelf.bootstrap.restore.source.artifact)) && (has(self.bootstrap.restore.source.history) ? has(oldSelf.bootstrap.restore.source.history) && self.bootstrap.restore.source.history == oldSelf.bootstrap.restore.source.history : !has(oldSelf.bootstrap.restore.source.history)) && (has(self.bootstrap.restore.source.at) ? has(oldSelf.bootstrap.restore.source.at) && self.bootstrap.restore.source.at == oldSelf.bootstrap.restore.source.at : !has(oldSelf.bootstrap.restore.source.at))) || (has(self.bootstrap.restore.latestOrEmpty) && has(oldSelf.bootstrap.restore.latestOrEmpty) && self.bootstrap.restore.latestOrEmpty.storeRef == oldSelf.bootstrap.restore.latestOrEmpty.storeRef && (has(self.bootstrap.restore.latestOrEmpty.cluster) ? has(oldSelf.bootstrap.restore.latestOrEmpty.cluster) && self.bootstrap.restore.latestOrEmpty.cluster == oldSelf.bootstrap.restore.latestOrEmpty.cluster : !has(oldSelf.bootstrap.restore.latestOrEmpty.cluster))))) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))").message("bootstrap is immutable, except that restore may be removed, and that line, bumpRevision and mirror.allowAnonymousClients may change: create a new cluster instead").field_path(".bootstrap"))]
 #[x_kube(validation = Rule::new("!has(self.bootstrap.mirror) || !has(self.auth.enabled) || !self.auth.enabled || has(self.auth.rootSecretRef)").message("auth.rootSecretRef must reference the root password of the source cluster").field_path(".auth.rootSecretRef"))]
 #[x_kube(validation = Rule::new("!has(self.bootstrap.mirror) || !has(self.bootstrap.mirror.tlsSecretRef) || self.bootstrap.mirror.allowAnonymousClients || (has(self.tls.client.mode) && self.tls.client.mode == 'Required' && has(self.tls.client.clientAuth) && self.tls.client.clientAuth && self.tls.peer.mode == 'Required')").message("anonymous clients could use bootstrap.mirror.tlsSecretRef to read and write the source cluster: set tls.client.mode and tls.peer.mode to Required and tls.client.clientAuth to true, or accept the risk with bootstrap.mirror.allowAnonymousClients").field_path(".bootstrap.mirror.tlsSecretRef"))]
 #[x_kube(validation = Rule::new("!has(self.auth.enabled) || !self.auth.enabled || self.tls.peer.mode != 'Disabled'").message("auth.enabled needs TLS between members: set tls.peer.mode to Required, too").field_path(".tls.peer.mode"))]
@@ -127,8 +127,8 @@ pub struct ClusterSpec {
     #[serde(default)]
     #[schemars(regex(pattern = formats::OPTIONAL_NAME), length(max = 253))]
     pub cluster_domain: String,
-    /// Source of the initial data. Immutable, except that `restore` may be removed and
-    /// `mirror.allowAnonymousClients` may change.
+    /// Source of the initial data. Immutable, except that `restore` may be removed, and that
+    /// `line`, `bumpRevision` and `mirror.allowAnonymousClients` may change.
     #[serde(default)]
     pub bootstrap: BootstrapSpec,
     /// The volume of each member.
@@ -200,7 +200,7 @@ impl ClusterSpec {
                 backup_ref,
                 source,
                 latest_or_empty: None,
-                bump_revision: DEFAULT_BUMP_REVISION,
+                bump_revision: None,
             }),
             mirror: None,
         };
@@ -311,7 +311,11 @@ impl BootstrapSpec {
             (Some(old), Some(new)) => {
                 old.endpoints == new.endpoints && old.tls_secret_ref == new.tls_secret_ref
             }
-            _ => self == new || (self.restore.is_some() && new.empty.is_some()),
+            _ => match (&self.restore, &new.restore) {
+                (Some(old), Some(new)) => old.immutable_part() == new.immutable_part(),
+                (Some(_), None) => new.empty.is_some(),
+                (None, _) => self == new,
+            },
         }
     }
 }
@@ -366,19 +370,32 @@ pub struct RestoreBootstrap {
     /// MetaStoreBackup is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<RestoreSourceSpec>,
-    /// The latest backup in a backup store, or an empty cluster if there is none. If PVCs remain
-    /// from an earlier cluster with this name, their data is used instead. The same manifest
-    /// therefore works for the first install, a reinstall and disaster recovery.
+    /// The newest data in a backup store, from a backup or from the history archive, or an empty
+    /// cluster if there is none. If PVCs remain from an earlier cluster with this name, their data
+    /// is used instead. The same manifest therefore works for the first install, a reinstall and
+    /// disaster recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latest_or_empty: Option<LatestBackup>,
-    /// Amount added to the revision, so that clients of the old cluster never see a revision
-    /// twice.
-    #[serde(default = "default_bump_revision")]
+    /// Amount added to the revision. If unset, the revision is derived from the clock, and is higher
+    /// than any that an earlier cluster can have served at up to 100,000 writes per second.
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
-    pub bump_revision: i64,
+    pub bump_revision: Option<i64>,
 }
 
-/// The latest backup of a cluster in a backup store.
+impl RestoreBootstrap {
+    fn immutable_part(&self) -> Self {
+        let mut part = self.clone();
+        part.bump_revision = None;
+        part.source.iter_mut().for_each(|it| it.line = None);
+        part.latest_or_empty
+            .iter_mut()
+            .for_each(|it| it.line = None);
+        part
+    }
+}
+
+/// The newest data of a cluster in a backup store.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LatestBackup {
@@ -388,20 +405,23 @@ pub struct LatestBackup {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = formats::NAMESPACED_NAME), length(max = 128))]
     pub cluster: Option<String>,
+    /// The line to restore if the store has several, such as a cluster and its empty replacement.
+    /// The value is a quoted cluster ID, as the Ready condition lists it. It follows the later
+    /// restores of that cluster. Mutable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = LINE_PATTERN), length(max = 64))]
+    pub line: Option<String>,
 }
 
-/// More revisions than a cluster is expected to write after its last backup.
-pub const DEFAULT_BUMP_REVISION: i64 = 1_000_000_000;
-
-fn default_bump_revision() -> i64 {
-    DEFAULT_BUMP_REVISION
-}
+/// A cluster ID, or the name of a directory of backups that was made by hand.
+const LINE_PATTERN: &str = "^[-._0-9A-Za-z]+$";
 
 /// A backup artifact, or a point in time in a history archive.
 #[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("has(self.artifact) != has(self.history)").message("exactly one of artifact and history must be set"))]
 #[x_kube(validation = Rule::new("!has(self.at) || has(self.history)").message("source.at requires source.history: an artifact is a single point in time").field_path(".at"))]
+#[x_kube(validation = Rule::new("!has(self.line) || has(self.history)").message("source.line requires source.history: an artifact belongs to one line").field_path(".line"))]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSourceSpec {
     /// The MetaStoreBackupStore to restore from.
@@ -421,6 +441,10 @@ pub struct RestoreSourceSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = RESTORE_POINT_PATTERN), length(max = 64))]
     pub at: Option<String>,
+    /// With `history`: the line to restore if the store has several, as in `latestOrEmpty.line`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = LINE_PATTERN), length(max = 64))]
+    pub line: Option<String>,
 }
 
 impl RestoreSourceSpec {
@@ -430,6 +454,7 @@ impl RestoreSourceSpec {
             artifact,
             history,
             at,
+            line,
             ..
         } = self.clone();
         RestoreSource {
@@ -437,6 +462,7 @@ impl RestoreSourceSpec {
             artifact,
             history,
             at,
+            line,
         }
     }
 }
@@ -452,6 +478,9 @@ pub struct RestoreSource {
     pub history: Option<String>,
     /// The point in the history archive.
     pub at: Option<String>,
+    /// An incarnation of the line to restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub line: Option<String>,
 }
 
 impl RestoreSource {
@@ -460,8 +489,7 @@ impl RestoreSource {
         Self {
             store,
             artifact: Some(artifact.to_owned()),
-            history: None,
-            at: None,
+            ..Self::default()
         }
     }
 

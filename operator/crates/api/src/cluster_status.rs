@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::HistoryStatus;
 use crate::security::AccessSettings;
+use crate::store_check::StoreCheck;
 
 /// The last observed state.
 #[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -75,6 +76,11 @@ pub struct ClusterStatus {
     /// State of the history archive. Only present if `spec.history` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryStatus>,
+    /// The backup stores of the history archive and of the active schedules. Each is checked at
+    /// first use, whenever it or its Secrets change, and every six hours.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    pub stores: Vec<StoreCheck>,
     /// The authentication and client TLS settings that are in effect, including those that the spec
     /// leaves out. While `AllMembersUpdated` is False, some members may still have the previous
     /// ones.

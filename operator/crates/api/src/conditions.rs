@@ -187,12 +187,16 @@ pub mod reasons {
     pub const DELETION_FAILED: &str = "DeletionFailed";
     /// The Job of a backup is pending.
     pub const JOB_PENDING: &str = "JobPending";
+    /// The last check could not write to a backup store, for example because of its credentials.
+    pub const STORE_UNUSABLE: &str = "StoreUnusable";
+    /// The backup store has several lines, and `latestOrEmpty` would not choose this cluster's.
+    pub const SEVERAL_LINES: &str = "SeveralLines";
     /// The last backup failed.
     pub const BACKUP_FAILED: &str = "BackupFailed";
     /// The history archive lags the cluster by more than a minute.
     pub const HISTORY_BEHIND: &str = "HistoryBehind";
-    /// Within the last day, changes were compacted before they were archived, or the cluster was
-    /// restored.
+    /// Within the last day, changes were compacted before they were archived, or the cluster has
+    /// lost writes.
     pub const HISTORY_GAP: &str = "HistoryGap";
     /// TLS is off.
     pub const DISABLED: &str = "Disabled";
@@ -204,6 +208,8 @@ pub mod reasons {
     pub const CERTIFICATE_UNAVAILABLE: &str = "CertificateUnavailable";
     /// A user already exists, and the operator does not know its password.
     pub const PASSWORD_REQUIRED: &str = "PasswordRequired";
+    /// Events only: a recovered user's generated password was lost, and the user has a new one.
+    pub const PASSWORD_REGENERATED: &str = "PasswordRegenerated";
     /// Events only: the password of an existing user was replaced with the one in its Secret.
     pub const PASSWORD_REPLACED: &str = "PasswordReplaced";
     /// Events only: the cluster has users that were created for another cluster and came with its

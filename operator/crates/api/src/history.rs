@@ -70,8 +70,8 @@ pub struct HistoryStatus {
     /// The latest archived revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
-    /// Number of gaps in the archive. A gap arises when unarchived changes are compacted, or the
-    /// cluster is restored.
+    /// Number of gaps in the archive. A gap arises when unarchived changes are compacted. A
+    /// restore makes none.
     pub gaps: i64,
     /// When the last gap ended, if any.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -38,6 +38,7 @@ mod schedule;
 mod security;
 mod shared;
 mod store;
+mod store_check;
 mod task;
 mod user;
 
@@ -52,6 +53,7 @@ pub use schedule::*;
 pub use security::*;
 pub use shared::*;
 pub use store::*;
+pub use store_check::{StoreCheck, StoreProblem};
 pub use task::*;
 pub use user::*;
 

@@ -14,6 +14,8 @@ pub const SERVING_LABEL: &str = "metastore.io/serving";
 pub const SCHEDULE_LABEL: &str = "metastore.io/schedule";
 /// Label on Jobs and their Pods: their purpose (such as `backup`, `verify` or `undo`).
 pub const PURPOSE_LABEL: &str = "metastore.io/purpose";
+/// Value of [`PURPOSE_LABEL`] on the backup that an in-place restore takes first.
+pub const SAFETY_BACKUP: &str = "safety-backup";
 /// Label that selects all child objects.
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 /// Value of [`MANAGED_BY_LABEL`].
@@ -101,6 +103,11 @@ pub fn history(cluster: &str) -> String {
 /// The Job that test-restores the history once a day.
 pub fn history_test_restore(cluster: &str) -> String {
     format!("{}-test", history(cluster))
+}
+
+/// A Job that checks one of the cluster's backup stores.
+pub fn store_check(cluster: &str, suffix: &str) -> String {
+    format!("{cluster}-store-{suffix}")
 }
 
 /// The headless Service through which members find each other.

@@ -344,6 +344,18 @@ fn structure_cases() -> Vec<Case> {
         ),
         rule_case(
             CLUSTER,
+            "source.line requires source.history",
+            bootstrap_from(point_in_time()),
+            bootstrap_from(json!({"storeRef": {"name": "s"}, "artifact": "a", "line": "1"})),
+        ),
+        rule_case(
+            TASK,
+            "source.line requires source.history",
+            restore_from(point_in_time()),
+            restore_from(json!({"storeRef": {"name": "s"}, "artifact": "a", "line": "1"})),
+        ),
+        rule_case(
+            CLUSTER,
             "the name must not be longer than 46",
             with_name_length(json!({}), 46),
             with_name_length(json!({}), 47),
@@ -798,5 +810,54 @@ fn access_settings_have_no_defaults() {
         assert_eq!(part["default"], json!({}));
         let mut fields = part["properties"].as_object().unwrap().values();
         assert!(fields.all(|field| field["default"].is_null()), "{part}");
+    }
+}
+
+/// Earlier CRDs gave `bumpRevision` a default, which stored objects have and their manifests lack.
+#[test]
+fn only_the_line_and_the_revision_bump_of_a_restore_can_change() {
+    let schema = compile_schema(schema(CLUSTER));
+    let store = json!({"name": "s"});
+    let latest = json!({"latestOrEmpty": {"storeRef": store}, "bumpRevision": 1_000_000_000});
+    let archive = json!({"source": {"storeRef": store, "history": "n/c"}});
+    let backup = json!({"backupRef": store, "bumpRevision": 1_000_000_000});
+    for (old, new, is_allowed) in [
+        (
+            &latest,
+            json!({"latestOrEmpty": {"storeRef": store, "line": "a"}}),
+            true,
+        ),
+        (
+            &latest,
+            json!({"latestOrEmpty": {"storeRef": store, "cluster": "n/d"}}),
+            false,
+        ),
+        (
+            &latest,
+            json!({"latestOrEmpty": {"storeRef": {"name": "t"}}}),
+            false,
+        ),
+        (&latest, archive.clone(), false),
+        (
+            &archive,
+            json!({"source": {"storeRef": store, "history": "n/c", "line": "a"}}),
+            true,
+        ),
+        (
+            &archive,
+            json!({"source": {"storeRef": store, "history": "n/c", "at": "5"}}),
+            false,
+        ),
+        (&backup, json!({"backupRef": store}), true),
+        (&backup, json!({"backupRef": {"name": "t"}}), false),
+    ] {
+        let [old, new] = [old, &new].map(|it| json!({"bootstrap": {"restore": it}}));
+        assert_eq!(
+            rejections(&schema, &new, Some(&old)).is_empty(),
+            is_allowed,
+            "{new}"
+        );
+        let [old, new] = [old, new].map(|it| ClusterSpec::deserialize(it).unwrap().bootstrap);
+        assert_eq!(old.may_change_to(&new), is_allowed, "{new:?}");
     }
 }

@@ -183,6 +183,11 @@ pub enum Action {
     },
     /// Start the Job that test-restores the history archive.
     VerifyHistory,
+    /// Start the Job that checks a backup store.
+    CheckStore {
+        /// Name of the MetaStoreBackupStore.
+        name: String,
+    },
     /// Add or remove the finalizer.
     SetFinalizer {
         /// Whether the finalizer should be present.
@@ -257,6 +262,7 @@ impl Action {
                 | Self::Pin { .. }
                 | Self::ExpandVolume { .. }
                 | Self::VerifyHistory
+                | Self::CheckStore { .. }
                 | Self::CompactForSpace { .. }
                 | Self::Defragment { .. }
                 | Self::Task {
@@ -320,6 +326,7 @@ impl Action {
             | Self::EnableAuth
             | Self::SetRootPassword
             | Self::VerifyHistory
+            | Self::CheckStore { .. }
             | Self::SetFinalizer { .. } => false,
         }
     }

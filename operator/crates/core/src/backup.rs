@@ -119,7 +119,12 @@ fn next_check(status: &BackupStatus) -> Option<Timestamp> {
 
     let finished_at = status.finished_at.as_ref()?.0;
     let last = status.checked_at.as_ref().map_or(finished_at, |at| at.0);
-    let age = last.duration_since(finished_at);
+    // A failed check makes BackupHealthy false, and the store may only have been unreachable.
+    let age = if status.has_condition(conditions::STORED, "Unknown") {
+        SignedDuration::ZERO
+    } else {
+        last.duration_since(finished_at)
+    };
     last.checked_add(age.clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL))
         .ok()
 }
@@ -301,8 +306,12 @@ impl<'a> BackupTransition<'a> {
         match &observed.job {
             JobState::Missing => return self.start_job(JobPurpose::Check),
             JobState::Succeeded(JobReport::Check(exists)) => self.record_check(Ok(*exists)),
-            JobState::Failed(why) | JobState::Succeeded(JobReport::Lost(why)) => {
-                self.record_check(Err(why));
+            JobState::Succeeded(JobReport::Lost(why)) => self.record_check(Err(why)),
+            // The artifact may well exist, but a restore would fail as this Job has.
+            JobState::Failed(why) => {
+                self.status.checked_at = Some(Time(self.now));
+                let reason = reasons::ARTIFACT_UNAVAILABLE;
+                self.set_condition(conditions::STORED, None::<bool>, reason, why);
             }
             JobState::Running | JobState::Waiting(_) | JobState::Succeeded(_) => {
                 return BackupAction::Wait(Some(JOB_POLL_INTERVAL));

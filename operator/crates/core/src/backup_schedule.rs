@@ -6,7 +6,9 @@ use jiff::tz::TimeZone;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{ConcurrencyPolicy, JobPhase, ScheduleSpec, ScheduleStatus};
+use metastore_operator_api::{
+    ConcurrencyPolicy, JobPhase, ScheduleSpec, ScheduleStatus, StoreCheck,
+};
 
 use crate::readiness::Readiness;
 use crate::retention::{RetentionCandidate, expired_backups, is_from_the_future};
@@ -17,7 +19,7 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 /// Added to the requeue delay, so that the backup is definitely due by the next pass.
 const DUE_MARGIN: Duration = Duration::from_millis(500);
 
-/// Requeue interval while the cluster or the backup store is missing.
+/// Requeue interval while the cluster is missing, or the backup store is not known to work.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// Delay before the first retry of a failed backup. It doubles with each further failure.
 const MIN_RETRY_DELAY: SignedDuration = SignedDuration::from_mins(1);
@@ -42,9 +44,24 @@ pub struct ScheduleObservation {
     pub in_use: Vec<String>,
     /// A condition reason and message if the cluster or the backup store does not exist.
     pub missing: Option<(&'static str, String)>,
+    /// The cluster's last check of the backup store. `None` if it has not noticed the store yet.
+    pub store_check: Option<StoreCheck>,
 }
 
 impl ScheduleObservation {
+    /// Returns why the last check could not write to the backup store, if it could not.
+    fn store_error(&self) -> Option<&str> {
+        let problem = self.store_check.as_ref()?.problem.as_ref()?;
+        (problem.reason == reasons::STORE_UNUSABLE).then_some(&problem.message)
+    }
+
+    /// Whether a check of the backup store may soon change the schedule's status.
+    fn awaits_store_check(&self, now: Timestamp) -> bool {
+        let is_new = (self.created_at).is_some_and(|it| it <= now && now < it + RESYNC_INTERVAL);
+        let is_checked = (self.store_check.as_ref()).is_some_and(|it| it.checked_at.is_some());
+        self.store_error().is_some() || (!is_checked && (is_new || self.store_check.is_some()))
+    }
+
     fn last_successful(&self) -> Option<&RetentionCandidate> {
         let successful = self
             .backups
@@ -155,6 +172,10 @@ pub fn decide_schedule(
     let readiness = match (&observed.missing, retry) {
         (Some((reason, message)), _) => Readiness::reconciling(reason, message),
         _ if spec.suspend => Readiness::ready(reasons::SUSPENDED, "the schedule is suspended"),
+        _ if let Some(error) = observed.store_error() => {
+            let message = format!("the backup store {}: {error}", spec.store_ref.name);
+            Readiness::reconciling(reasons::STORE_UNUSABLE, message)
+        }
         (None, Some((name, _))) => {
             let message = format!(
                 "the backup {name} has failed or could not be verified: retrying with a new backup"
@@ -165,7 +186,7 @@ pub fn decide_schedule(
     };
     report(readiness, &mut status);
 
-    let interval = if observed.missing.is_some() {
+    let interval = if observed.missing.is_some() || observed.awaits_store_check(now) {
         POLL_INTERVAL
     } else {
         RESYNC_INTERVAL

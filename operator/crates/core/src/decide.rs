@@ -16,6 +16,7 @@ use crate::rules::{
 };
 use crate::status::status;
 use crate::step::{Context, Decision, Scope, Step};
+use crate::store_check::check_store;
 use crate::warnings::action_warning;
 
 /// Requeue delay after an action: long enough for its effect to be visible to the next step.
@@ -94,6 +95,7 @@ const RULES: &[(Scope, Rule)] = &[
     (Scope::Members, membership::rebalance),
     (Scope::Members, storage::defragment),
     (Scope::Jobs, history::verify_history),
+    (Scope::Jobs, check_store),
     (Scope::NonBlocking, storage::report_full_store),
 ];
 

@@ -77,6 +77,7 @@ impl Display for Action {
             Self::DisableAuth => f.write_str("disable authentication"),
             Self::Task { name, step } => write!(f, "for the task {name}, {step}"),
             Self::VerifyHistory => f.write_str("verify the archive with a test restore"),
+            Self::CheckStore { name } => write!(f, "check the backup store {name}"),
             Self::SetFinalizer { present: true } => f.write_str("add the finalizer"),
             Self::SetFinalizer { present: false } => f.write_str("remove the finalizer"),
             Self::DeleteData => {

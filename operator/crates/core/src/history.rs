@@ -17,7 +17,7 @@ const MAX_LAG: Duration = Duration::from_secs(60);
 /// How long BackupHealthy stays false after a gap in the archive.
 const GAP_WARNING_PERIOD: Duration = Duration::from_secs(24 * 3600);
 const GAP_CAUSES: &str =
-    "changes were compacted before they were archived, or the cluster was restored";
+    "changes were compacted before they were archived, or the cluster has lost writes";
 /// Interval between successful test restores. A failed test restore is retried once Kubernetes has
 /// removed its Job.
 const TEST_RESTORE_INTERVAL: Duration = Duration::from_secs(24 * 3600);

@@ -1,7 +1,7 @@
 //! Backup Jobs: their purposes, states and reports.
 
 use k8s_openapi::jiff::Timestamp;
-use metastore_operator_api::UndoStatus;
+use metastore_operator_api::{StoreProblem, UndoStatus};
 use serde::{Deserialize, Serialize};
 
 /// Purpose of a backup's Job.
@@ -56,6 +56,8 @@ pub enum JobReport {
     Done,
     /// From [`JobPurpose::Check`]: whether the artifact exists.
     Check(bool),
+    /// From the check of a backup store: what would stop a recovery, if anything.
+    Store(Option<StoreProblem>),
     /// From an undo Job.
     Undo(UndoStatus),
     /// The report was lost with the Pod. Holds a diagnostic message.

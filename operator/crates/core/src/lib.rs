@@ -52,6 +52,7 @@ pub mod schedule;
 mod status;
 mod status_change;
 mod step;
+mod store_check;
 mod task_status;
 mod timeouts;
 mod topology;

@@ -31,6 +31,12 @@ pub struct BackupOrigin {
     pub schedule: Option<String>,
     /// The [`restore_settings`] of the cluster.
     pub settings: Value,
+    /// Whether an in-place restore took the backup, of the data that it was about to replace.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_safety_backup: bool,
+    /// The record of the restore that created the cluster. `None` if it was not restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Value>,
 }
 
 /// A complete backup in a backup store.

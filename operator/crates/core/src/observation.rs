@@ -7,8 +7,8 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{NodeSelector, Taint};
 use k8s_openapi::jiff::Timestamp;
 use metastore_operator_api::{
-    AccessSettings, BackupSummary, ClusterSpec, ClusterStatus, JobPhase, MemberStatus, MirrorPhase,
-    MirrorStatus, RestoreSource, TaskSpec, TaskStatus,
+    AccessSettings, BackupStore, BackupSummary, ClusterSpec, ClusterStatus, JobPhase, MemberStatus,
+    MirrorPhase, MirrorStatus, RestoreSource, TaskSpec, TaskStatus,
 };
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -122,6 +122,8 @@ pub struct Observation {
     pub backups: BackupsObservation,
     /// The history archiver Pods and the test restore.
     pub history: HistoryObservation,
+    /// The backup stores that the cluster writes to.
+    pub stores: Vec<StoreObservation>,
 }
 
 impl Observation {
@@ -252,6 +254,9 @@ pub struct PersistedState {
     /// The backup that the cluster was bootstrapped from: an empty string if there was none,
     /// `None` if unknown.
     pub restored_from: Option<String>,
+    /// The record of the restore that gave the cluster its ID, if there was one. Jobs write it to
+    /// each backup store that the cluster uses.
+    pub lineage: Option<serde_json::Value>,
     /// UID of the MetaStoreCluster that `good_spec` is from. The data matches its `bootstrap`.
     pub good_spec_uid: String,
     /// UID of the last MetaStoreCluster under which the members were seen mirroring.
@@ -472,11 +477,25 @@ pub struct PodObservation {
     pub template_hash: String,
     /// Why the Pod is not running, if Kubernetes reports a reason.
     pub waiting_reason: Option<WaitingReason>,
-    /// The message of the init container that restores a backup, once it has succeeded.
-    pub restore_result: Option<String>,
+    /// The state of the init container that restores a backup, if the Pod has one.
+    pub restore: Option<RestoreProgress>,
     /// The deadline for the kubelet to start or terminate the Pod, which may be in the future.
     /// Once the deadline has passed, the node counts as unresponsive.
     pub node_unresponsive_since: Option<Timestamp>,
+}
+
+/// The state of the init container that restores a backup.
+#[derive(Clone, Debug, PartialEq)]
+pub enum RestoreProgress {
+    /// It has not succeeded yet. Holds the error of its last attempt, if any.
+    Pending(Option<String>),
+    /// It has succeeded.
+    Done {
+        /// What it has restored.
+        message: String,
+        /// The record of the restore. `None` if it has restored nothing.
+        lineage: Option<serde_json::Value>,
+    },
 }
 
 /// A PVC.
@@ -635,6 +654,8 @@ pub struct TaskObservation {
 pub struct BackupsObservation {
     /// The cluster has a schedule. Suspended schedules count only if there is no other.
     pub has_schedule: bool,
+    /// The names of the backup stores of the active schedules.
+    pub schedule_stores: Vec<String>,
     /// Reason and message if a schedule cannot run.
     pub schedule_problem: Option<(&'static str, String)>,
     /// The earliest time at which any schedule is due, counting from its last good backup or its
@@ -644,12 +665,31 @@ pub struct BackupsObservation {
     pub last_revision: i64,
     /// The last verified backup with the cluster's current ID.
     pub last_verified: Option<BackupSummary>,
+    /// Why the last check could not read `last_verified`, if it could not.
+    pub unreadable: Option<String>,
     /// When the first backup after `last_verified` is due. May be in the past.
     pub last_verified_until: Option<Timestamp>,
     /// Name of a failed backup, if it is the newest one of its schedule.
     pub last_failed: Option<String>,
     /// Name of a backup whose verification failed, if it is the newest one of its schedule.
     pub verification_failed: Option<String>,
+}
+
+/// A backup store that the cluster writes to.
+#[derive(Clone, Debug, Default)]
+pub struct StoreObservation {
+    /// Name of the MetaStoreBackupStore.
+    pub name: String,
+    /// Its spec.
+    pub spec: BackupStore,
+    /// A Secret that it refers to, and that does not exist.
+    pub missing_secret: Option<String>,
+    /// Hash of everything that the result of a check depends on in Kubernetes.
+    pub settings_hash: String,
+    /// Name of the Job for the next check.
+    pub job_name: String,
+    /// The state of that Job.
+    pub job: JobState,
 }
 
 /// The history archiver Pods and the test restore.

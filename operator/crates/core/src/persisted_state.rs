@@ -3,7 +3,7 @@
 use k8s_openapi::jiff::Timestamp;
 
 use crate::action::StateUpdate;
-use crate::observation::{AlarmKind, Observation, PersistedState, RestoreRecord};
+use crate::observation::{AlarmKind, Observation, PersistedState, RestoreProgress, RestoreRecord};
 use crate::rules::storage::quota_used_percent;
 
 /// How many member replacements are recorded: enough to enforce any sensible limit on replacements
@@ -109,6 +109,12 @@ pub fn change_state(
 
 fn record_cluster_id(persisted: &mut PersistedState, id: u64, observed: &Observation) {
     persisted.cluster_id = Some(id);
+    let seed = observed.member(&persisted.seed);
+    if let Some(RestoreProgress::Done { lineage, .. }) =
+        seed.and_then(|it| it.pod.as_ref()?.restore.as_ref())
+    {
+        persisted.lineage.clone_from(lineage);
+    }
     // The first member is serving and is the only member, so the spec is known to be good.
     persisted.good_spec = Some(observed.serialized_spec.clone());
     persisted.good_spec_uid.clone_from(&observed.uid);

@@ -54,7 +54,7 @@ pub struct RestoreRecord {
     pub storage_bytes: u64,
     /// The backup to restore.
     pub source: RestoreSource,
-    /// Lower bound for the revision after the restore: higher than any that clients have seen.
+    /// The newest revision that the operator has seen. The restored cluster starts well above it.
     pub min_revision: i64,
     /// Whether the old members are still being stopped and deleted. Their volumes are kept.
     pub is_retiring_members: bool,

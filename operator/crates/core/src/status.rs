@@ -31,6 +31,7 @@ use crate::rules::rollout::{
 };
 use crate::schedule::is_window_open;
 use crate::step::{Context, Explanation, UNREACHABLE_MESSAGE};
+use crate::store_check;
 use crate::topology::{FailureDomain, HOSTNAME, domains_with_quorum};
 use crate::version::Version;
 use crate::warnings::mark_lasting_outages;
@@ -86,6 +87,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
         alarms: alarms(observed),
         backup: observed.backups.last_verified.clone(),
         history: history::status(context),
+        stores: store_check::status(context),
         access: persisted_access(context.persisted),
         certificates: observed
             .certificates
@@ -857,6 +859,9 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
 }
 
 fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDraft {
+    if let Some((reason, message)) = store_check::health_problem(&status.stores) {
+        return false_condition(reason, message);
+    }
     let history = status.history.as_ref();
     if let Some((reason, message)) =
         history.and_then(|history| history::health_problem(context, history))
@@ -871,6 +876,9 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
                 "the backup {name} failed its verification, or its artifact is gone: see its status"
             ),
         );
+    }
+    if let Some(message) = &backups.unreadable {
+        return false_condition(reasons::ARTIFACT_UNAVAILABLE, message.clone());
     }
     if let Some(name) = &backups.last_failed {
         return false_condition(

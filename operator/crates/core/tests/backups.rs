@@ -530,3 +530,19 @@ fn verified_backup_is_checked_at_growing_intervals() {
     }
     assert_eq!(hours, [2, 4, 8, 16, 32, 56, 80]);
 }
+
+#[test]
+fn schedule_is_not_ready_while_its_store_cannot_be_written_to() {
+    for (reason, status) in [("StoreUnusable", "False"), ("SeveralLines", "True")] {
+        let check = serde_json::json!({"name": "s", "problem": {"reason": reason, "message": ""}});
+        let observed = ScheduleObservation {
+            store_check: serde_json::from_value(check).unwrap(),
+            ..ScheduleObservation::default()
+        };
+        let conditions = decide_schedule(&schedule(), &observed, now())
+            .status
+            .conditions;
+        let ready = conditions.iter().find(|it| it.type_ == "Ready");
+        assert_eq!(ready.unwrap().status, status, "{reason}");
+    }
+}

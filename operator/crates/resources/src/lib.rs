@@ -22,6 +22,7 @@ mod parts;
 mod pod;
 mod proxy;
 mod shared;
+mod store_check;
 mod third_party;
 
 pub use client_environment::client_environment;
@@ -44,3 +45,4 @@ pub use proxy::{PROXY_SECRET, proxy_secret_entries};
 pub use shared::{
     obsolete_objects, peer_alt_names, server_alt_names, shared_objects, user_certificate,
 };
+pub use store_check::{store_check_job, store_secrets};

@@ -42,19 +42,23 @@ pub struct SeedRestore {
     /// Location of the backup.
     pub source: RestoreSource,
     /// The amount to add to the restored revision, as with `etcdutl snapshot restore
-    /// --bump-revision`.
-    pub bump_revision: i64,
-    /// Lower bound for the revision after the restore.
+    /// --bump-revision`. If `None`, the agent derives the revision from the clock.
+    pub bump_revision: Option<i64>,
+    /// Lower bound for a revision that is derived from the clock.
     pub min_revision: i64,
-    /// If set, the source names a cluster's backup directory. The member restores the newest
-    /// backup in that directory, or starts empty if there is no backup.
+    /// The ID of the cluster that an in-place restore has stopped.
+    pub replaces: Option<u64>,
+    /// If set, the source names a cluster's directory. The member restores the newest data in that
+    /// directory, or starts empty if there is none.
     pub is_latest_or_empty: bool,
 }
 
 impl SeedRestore {
-    /// Changes with the backup store's spec, which the member's template hash does not cover.
+    /// Changes with the settings that can be corrected while a restore fails, which the member's
+    /// template hash does not cover.
     pub fn store_hash(&self) -> String {
-        short_hash(&crate::to_json(&self.source.store).to_string())
+        let RestoreSource { store, line, .. } = &self.source;
+        short_hash(&json!([store, line, self.bump_revision]).to_string())
     }
 }
 
@@ -415,12 +419,24 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         ("configFile", json!(format!("{CONFIG_DIR}/{CONFIG_FILE}"))),
         ("bumpRevision", json!(restore.bump_revision)),
         ("minRevision", json!(restore.min_revision)),
+        (
+            "replaces",
+            json!(restore.replaces.map(|id| format!("{id:x}"))),
+        ),
+        (
+            "ownBackups",
+            json!(format!("{}/{}", cluster.namespace, cluster.name)),
+        ),
+        ("disableAuth", json!(!cluster.spec.auth.is_enabled())),
     ] {
         access.settings[key] = value;
     }
     if restore.is_latest_or_empty {
         access.settings["latestOrEmpty"] = json!(true);
-        access.settings["ownBackups"] = json!(format!("{}/{}", cluster.namespace, cluster.name));
+    }
+    // Even a restore of a backup reads how far the archive reaches, to record what it replaces.
+    if restore.source.history.is_none() {
+        access.add_archives(&restore.source);
     }
     access.add_settings_variable();
 

@@ -152,12 +152,19 @@ impl PodAccess {
         let mut access = Self::new(pod_settings, platform, Some(&source.store));
         access.settings["artifact"] = source.display_name().into();
         if let Some(history) = &source.history {
-            access.add_history("--from", &source.store, history);
-            access
-                .history_flags
-                .extend(source.at.iter().map(|at| format!("--at={at}")));
+            access.settings["history"] = history.as_str().into();
+            access.settings["at"] = to_json(&source.at);
+            access.add_archives(source);
         }
         access
+    }
+
+    /// Lets the agent choose among the archives of a store.
+    pub(crate) fn add_archives(&mut self, source: &RestoreSource) {
+        self.settings["storeUrl"] = self.add_store_url(&source.store).into();
+        if let Some(line) = &source.line {
+            self.settings["line"] = line.as_str().into();
+        }
     }
 
     fn add_store(&mut self, store: &BackupStore) {
@@ -190,6 +197,21 @@ impl PodAccess {
     /// Adds `<flag>=<archive location>` to the `metastore-history` flags. `namespaced_name` is
     /// `<namespace>/<cluster>`.
     pub(crate) fn add_history(&mut self, flag: &str, store: &BackupStore, namespaced_name: &str) {
+        let url = self.add_store_url(store);
+        self.history_flags
+            .push(format!("{flag}={url}/{namespaced_name}/history"));
+        // Every cluster with this name writes there.
+        if flag == "--to" {
+            self.history_flags.push("--shared".to_owned());
+        }
+        if store.encryption_key_ref.is_some() {
+            self.history_flags
+                .push(format!("--age-key-file={BACKUP_KEY_DIR}/age.key"));
+        }
+    }
+
+    /// Sets the variables with which `metastore-history` reaches a store, and returns its root.
+    fn add_store_url(&mut self, store: &BackupStore) -> String {
         let (root, prefix) = if let Some(s3) = &store.s3 {
             self.set_env("AWS_ENDPOINT", &s3.endpoint);
             self.set_env("AWS_REGION", &s3.region);
@@ -207,18 +229,9 @@ impl PodAccess {
             )
         };
 
-        let parts = [
-            root.as_str(),
-            prefix.trim_matches('/'),
-            namespaced_name,
-            "history",
-        ];
-        let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-        self.history_flags
-            .push(format!("{flag}={}", parts.join("/")));
-        if store.encryption_key_ref.is_some() {
-            self.history_flags
-                .push(format!("--age-key-file={BACKUP_KEY_DIR}/age.key"));
+        match prefix.trim_matches('/') {
+            "" => root,
+            prefix => format!("{root}/{prefix}"),
         }
     }
 

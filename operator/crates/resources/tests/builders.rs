@@ -177,7 +177,8 @@ fn member_with_all_options() {
     let store = json!({"s3": s3, "encryptionKeyRef": {"name": "age"}});
     let restore = SeedRestore {
         source: source(store, "data/prod/1/x.db"),
-        bump_revision: 1000,
+        bump_revision: Some(1000),
+        replaces: None,
         min_revision: 0,
         is_latest_or_empty: false,
     };
@@ -292,7 +293,8 @@ fn backup_jobs() {
 fn restore_pod_matches_the_backup_and_verify_jobs() {
     let restore = SeedRestore {
         source: source(json!({}), "a"),
-        bump_revision: 0,
+        bump_revision: Some(0),
+        replaces: None,
         min_revision: 0,
         is_latest_or_empty: false,
     };
@@ -884,7 +886,8 @@ fn only_pods_that_use_a_bucket_get_the_proxy_and_the_private_ca() {
 
         let restore = SeedRestore {
             source: source.clone(),
-            bump_revision: 0,
+            bump_revision: Some(0),
+            replaces: None,
             min_revision: 0,
             is_latest_or_empty: false,
         };

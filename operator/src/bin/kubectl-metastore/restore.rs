@@ -19,8 +19,15 @@ use crate::task::{base_task_spec, create_task, print_result};
 #[derive(Args)]
 pub(crate) struct Options {
     /// The MetaStoreBackup to restore. With --store, a path from the ARTIFACT column of
-    /// `kubectl metastore backups`.
+    /// `kubectl metastore backups`. With --at, the cluster.
     backup: String,
+    /// With --in-place: restore the cluster's history archive to this time, such as
+    /// 2026-12-20T12:00:00Z, or to this revision. `kubectl metastore backups` shows the times.
+    #[arg(long, requires = "in_place")]
+    at: Option<String>,
+    /// With --at: the line of the archive, as a cluster ID. Default: the cluster's own.
+    #[arg(long, requires = "at")]
+    line: Option<String>,
     /// The MetaStoreBackupStore that has the artifact. Use this if the MetaStoreBackup is lost.
     #[arg(long, conflicts_with = "in_place")]
     store: Option<String>,
@@ -61,14 +68,7 @@ pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<()>
         return restore_to(plugin, &options, to).await;
     }
 
-    let safety_backup = !options.no_safety_backup;
-    restore_in_place(
-        plugin,
-        &options.backup,
-        options.accept_data_loss,
-        safety_backup,
-    )
-    .await
+    restore_in_place(plugin, options).await
 }
 
 async fn restore_to(plugin: &Plugin, options: &Options, to: &str) -> anyhow::Result<()> {
@@ -184,8 +184,7 @@ async fn restored_spec(
         let source = RestoreSourceSpec {
             store_ref,
             artifact: Some(options.backup.clone()),
-            history: None,
-            at: None,
+            ..RestoreSourceSpec::default()
         };
         return Ok((original, spec.restored_from(None, Some(source))));
     }
@@ -278,32 +277,56 @@ async fn id_before_unfinished_restore(plugin: &Plugin, name: &str) -> anyhow::Re
     Ok(format!("{:x}", restore.cluster_id))
 }
 
-/// Replaces a cluster's data with a backup, printing each step.
-async fn restore_in_place(
+/// Returns the source for a point in the archive of the cluster with this ID.
+fn point_in_time(
     plugin: &Plugin,
-    backup: &str,
-    accept_data_loss: Option<String>,
-    safety_backup: bool,
-) -> anyhow::Result<()> {
-    let backup_object: MetaStoreBackup = plugin.get(backup).await?;
-    let name = backup_object.spec.cluster_ref.name;
+    cluster: &MetaStoreCluster,
+    id: &str,
+    options: &Options,
+) -> anyhow::Result<RestoreSourceSpec> {
+    let name = &options.backup;
+    let history = cluster.spec.history.as_ref();
+    let history = history.with_context(|| {
+        format!("{name} does not set spec.history, so it has no archive; nothing was changed")
+    })?;
+    Ok(RestoreSourceSpec {
+        store_ref: history.store_ref.clone(),
+        artifact: None,
+        history: Some(format!("{}/{name}", plugin.namespace)),
+        at: options.at.clone(),
+        line: Some(options.line.as_deref().unwrap_or(id).to_owned()),
+    })
+}
+
+/// Replaces a cluster's data with a backup or a point in its archive, printing each step.
+async fn restore_in_place(plugin: &Plugin, options: Options) -> anyhow::Result<()> {
+    let (name, point) = match &options.at {
+        Some(at) => (options.backup.clone(), format!("its state at {at}")),
+        None => {
+            let backup: MetaStoreBackup = plugin.get(&options.backup).await?;
+            let status = backup.status.unwrap_or_default();
+            let point = format!(
+                "revision {}, from a backup that finished at {}",
+                status.revision.unwrap_or(0),
+                (status.finished_at).map_or_else(String::new, |time| time.0.to_string()),
+            );
+            (backup.spec.cluster_ref.name, point)
+        }
+    };
     let cluster = plugin.cluster(&name).await?;
-    let id = match cluster.status.unwrap_or_default().cluster_id {
+    let id = match cluster.status.as_ref().and_then(|it| it.cluster_id.clone()) {
         Some(id) => id,
         None => id_before_unfinished_restore(plugin, &name).await?,
     };
+    let source = (options.at.as_ref()).map(|_| point_in_time(plugin, &cluster, &id, &options));
+    let source = source.transpose()?;
 
-    let accept_data_loss = match accept_data_loss {
+    let accept_data_loss = match options.accept_data_loss {
         Some(confirmed_id) => confirmed_id,
         None => {
-            let backup_status = backup_object.status.unwrap_or_default();
             eprintln!(
-                "{name} will be restored to revision {}, from a backup that finished at {}. All \
-                 writes after that revision will be lost.\nType the cluster ID, {id}, to continue:",
-                backup_status.revision.unwrap_or(0),
-                backup_status
-                    .finished_at
-                    .map_or_else(String::new, |time| time.0.to_string()),
+                "{name} will be restored to {point}. All later writes will be lost.\nType the \
+                 cluster ID, {id}, to continue:"
             );
             let mut line = String::new();
             std::io::stdin().read_line(&mut line)?;
@@ -317,11 +340,11 @@ async fn restore_in_place(
     let spec = TaskSpec {
         restore_in_place: Some(RestoreInPlaceTask {
             accept_data_loss,
-            backup_ref: Some(LocalReference {
-                name: backup.to_owned(),
+            backup_ref: source.is_none().then_some(LocalReference {
+                name: options.backup,
             }),
-            source: None,
-            safety_backup,
+            source,
+            safety_backup: !options.no_safety_backup,
         }),
         ..base_task_spec(&name)
     };

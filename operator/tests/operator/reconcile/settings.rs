@@ -83,6 +83,21 @@ async fn a_corrected_store_reaches_a_member_that_fails_to_restore() {
     }
 }
 
+#[tokio::test]
+async fn a_chosen_line_reaches_a_member_that_waits_for_it() {
+    let harness = Harness::new(Server::default()).await;
+    let store = store_object("s", &json!({"gcs": {"bucket": "b"}}));
+    harness.insert("metastorebackupstores/s", store);
+
+    for line in [None, Some("cdf818194e3a8c32")] {
+        let latest = json!({"storeRef": {"name": "s"}, "line": line});
+        harness.spec()["bootstrap"] = json!({"restore": {"latestOrEmpty": latest}});
+        harness.settle().await;
+        let set = harness.get(&harness.paths("statefulsets")[0]).to_string();
+        assert_eq!(set.contains("cdf818194e3a8c32"), line.is_some(), "{set}");
+    }
+}
+
 /// A new backup has the name of the one that the cluster was restored from.
 #[tokio::test]
 async fn bootstrap_is_ignored_once_the_cluster_has_served() {

@@ -1,7 +1,7 @@
 //! In-place restore: replacing a cluster's data with a backup, under the same name.
 
 use metastore_operator_api::conditions::{self, reasons};
-use metastore_operator_api::{DEFAULT_BUMP_REVISION, JobPhase, MirrorPhase, names};
+use metastore_operator_api::{JobPhase, MirrorPhase, names};
 
 use crate::action::{Action, StateUpdate, TaskStep};
 use crate::classify::ClusterHealth;
@@ -175,9 +175,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         cluster_id,
         storage_bytes: observed.desired_storage_bytes,
         source: source.clone(),
-        // Add a margin, because clients may have written after the newest revision that the
-        // operator observed.
-        min_revision: (newest + DEFAULT_BUMP_REVISION).max(record.map_or(0, |r| r.min_revision)),
+        min_revision: newest.max(record.map_or(0, |r| r.min_revision)),
         is_retiring_members: true,
     }));
     let why = "the backup is verified: deleting the old members, but keeping their volumes";

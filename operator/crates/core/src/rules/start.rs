@@ -5,7 +5,9 @@ use metastore_operator_api::{JobPhase, names};
 
 use crate::action::{Action, StartMode, StateUpdate};
 use crate::classify::list_entry_of;
-use crate::observation::{MemberObservation, MemberPhase, Observation, TaskObservation};
+use crate::observation::{
+    MemberObservation, MemberPhase, Observation, RestoreProgress, TaskObservation,
+};
 use crate::queries::{
     is_on_lost_node, is_pending_on_old_storage_class, should_delete_claims, with_down_reason,
 };
@@ -196,7 +198,11 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
         .filter(|response| response.leader_id != 0);
     let is_bootstrapping = seed.phase == MemberPhase::Bootstrapping;
 
-    if let (Some(response), Some(_)) = (response, &observed.member_list) {
+    // The Pod's status, which has the record of the restore, can lag behind the member.
+    let restore = seed.pod.as_ref().and_then(|pod| pod.restore.as_ref());
+    let is_restoring = matches!(restore, Some(RestoreProgress::Pending(_)));
+
+    if let (Some(response), Some(_), false) = (response, &observed.member_list, is_restoring) {
         // Recording the id marks the cluster as bootstrapped, so first make sure the seed cannot
         // bootstrap again.
         return if is_bootstrapping {
@@ -240,6 +246,8 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
             Action::roll(name),
             "the first member is not serving yet and has an outdated Pod template or configuration",
         )
+    } else if let Some(RestoreProgress::Pending(Some(error))) = restore {
+        Step::hold(Scope::Cluster, format!("the restore has failed: {error}"))
     } else {
         let why = with_down_reason(context, "the first member is not serving yet", seed);
         Step::hold(Scope::Cluster, why)

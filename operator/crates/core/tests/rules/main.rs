@@ -41,6 +41,7 @@ mod rollout;
 mod space;
 mod start;
 mod storage;
+mod store_check;
 mod tasks;
 mod warnings;
 

@@ -1,5 +1,7 @@
 //! Bootstrapping, the identity ConfigMap, and how members are configured to start.
 
+use metastore_operator_core::{RestoreProgress, change_state};
+
 use super::*;
 
 #[test]
@@ -179,4 +181,36 @@ fn seed_bootstrap_is_disabled_before_the_cluster_id_is_recorded() {
         next_change(&spec, &observed),
         StateUpdate::RecordClusterId(7)
     );
+}
+
+#[test]
+fn the_cluster_id_is_recorded_together_with_the_record_of_its_restore() {
+    let (spec, mut observed) = healthy_cluster(1);
+    let persisted = observed.persisted.as_mut().unwrap();
+    persisted.cluster_id = None;
+    persisted.seed.clone_from(&observed.members[0].name);
+    let mut decide_with = |progress| {
+        observed.members[0].pod.as_mut().unwrap().restore = Some(progress);
+        decide(&spec, &observed, now())
+    };
+
+    let waiting = decide_with(RestoreProgress::Pending(Some("2 lines have data".into())));
+    let ready = condition(&waiting.status, conditions::READY);
+    assert!(ready.message.contains("2 lines have data"), "{ready:?}");
+
+    let lineage = Some(serde_json::json!({"id": "7"}));
+    let done = decide_with(RestoreProgress::Done {
+        message: String::new(),
+        lineage: lineage.clone(),
+    });
+    let Action::UpdateState(change) = done.action else {
+        panic!("{:?}", done.action);
+    };
+    let persisted = change_state(
+        observed.persisted.clone().unwrap(),
+        &change,
+        &observed,
+        now(),
+    );
+    assert_eq!(persisted.lineage, lineage);
 }

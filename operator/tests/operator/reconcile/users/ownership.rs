@@ -109,6 +109,49 @@ async fn adoption_waits_for_the_password() {
 }
 
 #[tokio::test]
+async fn a_recovery_replaces_a_lost_password_only_if_this_cluster_had_generated_it() {
+    for (is_chosen, is_renamed) in [(false, false), (true, false), (false, true)] {
+        let mut fixture = Fixture::new().await;
+        if is_chosen {
+            fixture.choose_password("orders", "chosen");
+        }
+        fixture.sync().await;
+        let old = fixture.password();
+        if is_renamed {
+            let mut client = AuthClient::new(fixture.client.channel.clone());
+            let [role, name] = ["secure", "original"]
+                .map(|it| format!("metastore-operator-generated/n/{it}/orders"));
+            let request = authenticated(&fixture.token, pb::AuthRoleDeleteRequest { role });
+            client.role_delete(request).await.unwrap();
+            let request = authenticated(&fixture.token, pb::AuthRoleAddRequest { name });
+            client.role_add(request).await.unwrap();
+        }
+
+        let bootstrap = json!({"restore": {"latestOrEmpty": {"storeRef": {"name": "s"}}}});
+        fixture.spec.bootstrap = serde_json::from_value(bootstrap).unwrap();
+        fixture.reset_identity();
+        fixture.remove(SECRET);
+        fixture.add_user("orders", json!({}));
+        fixture.sync().await;
+
+        if is_chosen || is_renamed {
+            assert_eq!(fixture.ready_condition(), "False PasswordRequired");
+            assert!(fixture.log_in(&old).await.is_some());
+            continue;
+        }
+        assert_eq!(fixture.ready_condition(), READY);
+        assert!(fixture.log_in(&fixture.password()).await.is_some());
+        assert_eq!(fixture.log_in(&old).await, None);
+        fixture.assert_is_idle().await;
+        let warnings = fixture.warnings();
+        assert!(
+            matches!(&warnings[..], [it] if it.starts_with("PasswordRegenerated")),
+            "{warnings:?}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn adoption_replaces_a_password_only_with_a_chosen_one() {
     let fixture = Fixture::new().await;
     fixture.sync().await;
