@@ -23,7 +23,7 @@ set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../suite.sh"
 # The long parts come first, so that parts that run side by side end at about the same time.
-: "${PARTS:=quiet applications core lifecycle misconfiguration history monitoring recovery node-pool gitops charts switchover cert-manager live-migration isolation}"
+: "${PARTS:=quiet applications core lifecycle misconfiguration history monitoring disaster recovery node-pool gitops charts switchover cert-manager live-migration isolation}"
 : "${JOBS:=$((($(nproc) + 1) / 2))}"
 cluster_scripts=$root/tests/e2e/cluster
 logs=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/e2e-operator/${IP_FAMILY:-ipv4}")

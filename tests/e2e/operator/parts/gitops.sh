@@ -2,11 +2,12 @@
 # shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 start_object_store
+latest_or_empty='{"restore": {"latestOrEmpty": {"storeRef": {"name": "git"}}}}'
 deploy_git_chart() {
     helm upgrade --install git "$root/charts/metastore-cluster" --wait --timeout "$((2 * timeout_seconds))s" \
         --set "spec.replicas=${git_replicas:=3},spec.storage.size=1Gi,spec.deletion.policy=Delete" \
         --set fullnameOverride=git,spec.recovery.memberReplacement.unhealthyAfter=45s \
-        --values <(echo "{\"spec\": {$production}}") --set spec.bootstrap.restore.latestOrEmpty.storeRef.name=git "$@"
+        --values <(echo "{\"spec\": {$production}}") --set-json "spec.bootstrap=${git_bootstrap:-$latest_or_empty}" "$@"
 }
 has_bootstrap_event() { kubectl get events --field-selector involvedObject.name=git,reason=Bootstrapped | grep "$1"; }
 helm_waits() {
@@ -78,6 +79,45 @@ YAML
     deploy_git_chart
     output_is new value git orders/1
     has_bootstrap_event "restored revision"
-    helm uninstall git --wait --timeout "${timeout_seconds}s"
 }
 step "after a total loss, the same manifest restores the newest backup" recover_from_total_loss
+
+lose_everything() {
+    helm uninstall git --cascade=foreground --wait --timeout "${timeout_seconds}s"
+    kubectl delete msb --all
+    kubectl delete pvc,configmap,secret -l metastore.io/cluster=git --timeout="${timeout_seconds}s"
+}
+back_up() { timeout "$timeout_seconds" kubectl metastore backup git --store git --wait; }
+git_replicas=1
+recover_after_in_place_restore() {
+    local backup revision
+    back_up
+    backup=$(kubectl get msb -o jsonpath='{.items[0].metadata.name}')
+    in_shell git metastorectl del orders/1
+    timeout "$((2 * timeout_seconds))" kubectl metastore restore "$backup" --in-place --accept-data-loss "$(field msc git '{.status.clusterID}')"
+    revision=$(in_shell git metastorectl put unsaved 1 -w json | jq -e .header.revision)
+
+    lose_everything
+    deploy_git_chart
+    output_is new value git orders/1
+    in_shell git metastorectl get orders/1 -w json | jq -e ".header.revision > $revision"
+}
+step "a recovery ignores the safety backup, and the revision does not go back" recover_after_in_place_restore
+
+lists_lines() { field msc git '{.status.conditions[?(@.type=="Ready")].message}' | grep "2 lines have data.*latestOrEmpty.line"; }
+choose_between_lines() {
+    local original
+    original=$(field msc git '{.status.clusterID}')
+    lose_everything
+    git_bootstrap='{"new": {}}' deploy_git_chart
+    in_shell git metastorectl put orders/1 replacement
+    back_up
+
+    lose_everything
+    deploy_git_chart --wait=hookOnly
+    eventually "the status lists the lines" lists_lines
+    deploy_git_chart --set-string "spec.bootstrap.restore.latestOrEmpty.line=$original"
+    output_is new value git orders/1
+    helm uninstall git --wait --timeout "${timeout_seconds}s"
+}
+step "after an empty replacement has written, the cluster waits until a line is chosen" choose_between_lines

@@ -137,11 +137,14 @@ restore_before_archive_start() { restore_in_place_at too-early 2001-01-01T00:00:
 step "a restore to a time before the archive begins changes nothing" restore_before_archive_start
 field mst too-early '{.status.result}{"\n"}' >&2
 restore_to_point_in_time() {
-    restore_in_place_at point-in-time "$(cat "$work/restore-point")" Succeeded
+    kubectl metastore backups archive | grep "^default/ledger "
+    timeout "$((2 * timeout_seconds))" kubectl metastore restore ledger --in-place --at "$(cat "$work/restore-point")" \
+        --accept-data-loss "$(field msc ledger '{.status.clusterID}')"
+    eventually "three members serve" has_converged ledger 3
+    kubectl metastore backups archive | grep "safety-backup,replaced"
     output_is "order 3" value ledger orders/3
     output_is "" value ledger later
-    eventually "writes to the restored cluster are archived" is_archived ledger "$(put_marker restored)"
-    eventually "the restore is reported as a gap" backup_health_matches '^False HistoryGap'
+    archiving_continues restored
     kubectl delete job ledger-history-test --ignore-not-found
     kubectl patch msc ledger --subresource=status --type=merge -p '{"status":{"history":{"lastVerified":null}}}'
     wait_for_verification

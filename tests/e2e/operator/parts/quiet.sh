@@ -128,7 +128,7 @@ count() { "$@" | wc -l; }
 # backup_files CLUSTER [ACTION]: the artifacts and their manifests, without the archive.
 backup_files() { find "$work/objects" -path "*/default/$1/*" ! -path '*/history/*' -name '*.db.zst.age*' "${@:2}"; }
 # has_at_most N KIND
-has_at_most() { kubectl get "$2" -o json | jq -e --argjson limit "$1" '[.items[].metadata.name] | debug | length <= $limit'; }
+has_at_most() { kubectl get "$2" -l "metastore.io/purpose!=check-store" -o json | jq -e --argjson limit "$1" '[.items[].metadata.name] | debug | length <= $limit'; }
 # has_not_grown METRIC ALLOWANCE: compares the last minute with the third. Each minute has a backup,
 # so the minimum is the value between two of them.
 has_not_grown() {

@@ -82,6 +82,23 @@ take_backups() {
     kubectl get msb "$manual" "$pinned" -o json | jq '.items[] | del(.status) | .metadata |= {name, labels, annotations}' >"$work/backups.json"
 }
 step "scheduled and on-demand backups are encrypted and verified, and one is pinned" take_backups
+
+set_secret_key() { kubectl patch secret "$1" --type=merge -p "{\"stringData\": {\"$2\": \"$3\"}}"; }
+report_store_problems() {
+    # Only the stores of active schedules are checked. This one takes no backup for a long time.
+    kubectl patch msbs minutely --type=merge -p '{"spec": {"suspend": false, "schedule": "0 0 29 2 *"}}'
+    set_secret_key s3 AWS_SECRET_ACCESS_KEY wrong-password
+    eventually "the cluster reports the password" condition_is msc orders BackupHealthy "False StoreUnusable"
+    eventually "the schedule reports the password" condition_is msbs minutely Ready "False StoreUnusable"
+
+    set_secret_key s3 AWS_SECRET_ACCESS_KEY secret-secret
+    set_secret_key backup-key age.key AGE-SECRET-KEY-1ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYGSUZRZYL
+    eventually "the cluster reports the key" condition_is msc orders BackupHealthy "False ArtifactUnavailable"
+
+    create_bucket_store offsite
+    eventually "the backups are healthy again" output_is True condition orders BackupHealthy
+}
+step "a wrong password and a replaced key are reported before a backup needs them" report_store_problems
 step "everything in Kubernetes is lost" kubectl delete namespace shop --timeout="${timeout_seconds}s"
 
 list_through_proxy() {
