@@ -1,5 +1,5 @@
 # One manifest for both the first installation and disaster recovery. The cluster starts from its
-# newest backup in the bucket, or empty if there is none. See docs/guides/gitops.md.
+# newest data in the bucket, or empty if there is none. See docs/guides/backup.md.
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackupStore
 metadata:
