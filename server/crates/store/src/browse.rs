@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use metastore_proto::etcdserverpb::RangeRequest;
-use metastore_revision_model::{KeyRange, prefix_end};
+use metastore_revision_model::{KeyRange, Revision, prefix_end};
 
 use crate::encoding;
 use crate::engine::{Direction, EngineError, RowParts, Table, break_if, scan_keys};
@@ -39,7 +39,7 @@ pub struct PrefixStats {
     pub bytes: u64,
     /// Whether `bytes` is extrapolated from a sample.
     pub is_estimate: bool,
-    /// Whether there are child prefixes. For a very large prefix, this is based on the sample.
+    /// Whether there may be child prefixes. Always true for a prefix that is too large to scan.
     pub has_children: bool,
 }
 
@@ -75,14 +75,30 @@ fn child_prefix_end(key: &[u8], prefix_bytes: usize) -> Option<usize> {
     Some(prefix_bytes + 1 + slash + 1)
 }
 
-fn contains_all(key: &[u8], search_terms: &[Vec<u8>]) -> bool {
-    if search_terms.is_empty() {
+/// Maps all spellings of a text that differ only in case to one. Invalid UTF-8 is unchanged.
+fn fold_case(bytes: &[u8]) -> Vec<u8> {
+    if bytes.is_ascii() {
+        return bytes.to_ascii_lowercase();
+    }
+    let mut folded = Vec::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        // Going through upper case also merges letters with two lowercase forms, such as σ and ς.
+        let upper = chunk.valid().to_uppercase();
+        let lower: String = upper.chars().flat_map(char::to_lowercase).collect();
+        folded.extend_from_slice(lower.as_bytes());
+        folded.extend_from_slice(chunk.invalid());
+    }
+    folded
+}
+
+fn contains_all(name: &[u8], folded_terms: &[Vec<u8>]) -> bool {
+    if folded_terms.is_empty() {
         return true;
     }
-    let key = key.to_ascii_lowercase();
-    search_terms
+    let name = fold_case(name);
+    folded_terms
         .iter()
-        .all(|term| key.windows(term.len()).any(|part| part == term))
+        .all(|term| name.windows(term.len()).any(|part| part == term))
 }
 
 impl Reader {
@@ -108,9 +124,9 @@ impl Reader {
             .collect()
     }
 
-    /// Searches for keys with this prefix that contain all the lowercase `search_terms`. `after` is
-    /// the last key of the previous page. Returns a partial result as soon as `is_cancelled`
-    /// returns true.
+    /// Searches for keys that contain all the `search_terms` after this prefix, ignoring case.
+    /// `after` is the last key of the previous page. Returns a partial result as soon as
+    /// `is_cancelled` returns true.
     ///
     /// # Errors
     /// [`ReadError::Engine`] if the engine fails.
@@ -129,13 +145,14 @@ impl Reader {
             range.start = range.start.max([after, b"\0"].concat().into());
         }
 
+        let folded_terms: Vec<_> = search_terms.iter().map(|term| fold_case(term)).collect();
         let mut count = 0;
         let mut keys = Vec::new();
         scan_keys(&*self.engine(), &range, |key| {
             if is_cancelled() {
                 return ControlFlow::Break(());
             }
-            if !contains_all(key, search_terms) {
+            if !contains_all(&key[prefix.len()..], &folded_terms) {
                 return ControlFlow::Continue(());
             }
             count += 1;
@@ -166,27 +183,33 @@ impl Reader {
         Ok(KeyPage { count, matches })
     }
 
-    /// The revision that deleted a key. `None` if the key exists, never existed, or its deletion
-    /// was compacted.
+    /// The last revision before `before` that deleted a key. `None` if there is no such deletion,
+    /// or it was compacted. Without `before`, the result is also `None` if the key exists.
     ///
     /// # Errors
     /// [`ReadError::Engine`] if the engine fails.
-    pub fn deletion_revision(&self, key: &[u8]) -> Result<Option<i64>, ReadError> {
+    pub fn deletion_revision(
+        &self,
+        key: &[u8],
+        before: Option<i64>,
+    ) -> Result<Option<i64>, ReadError> {
         let engine = self.engine();
-        if engine.get_latest(key, RowParts::Metadata)?.is_some() {
+        if before.is_none() && engine.get_latest(key, RowParts::Metadata)?.is_some() {
             return Ok(None);
         }
         let (lower, upper) = history_index::bounds(&KeyRange::single(Bytes::copy_from_slice(key)));
+        let table = Table::DeletedKeys;
+        let first_excluded =
+            before.map(|main| history_index::row_key(table, key, Revision::new(main.max(0), 0)));
         let mut last = None;
         let mut visit = |row_key: &[u8], _: &[u8]| {
             last = Some(history_index::revision_of(row_key));
             ControlFlow::Break(())
         };
-        let table = Table::DeletedKeys;
         engine.scan_range(
             table,
             &lower,
-            upper.as_deref(),
+            first_excluded.as_deref().or(upper.as_deref()),
             Direction::Backward,
             &mut visit,
         )?;
@@ -255,9 +278,12 @@ impl Reader {
         stats.bytes = (average * keys as f64).round() as u64;
         // Samples from several start keys may overlap.
         stats.is_estimate = start_keys.len() > 1 || i64::from(sampled_keys) < keys;
-        if stats.is_estimate && !stats.has_children && keys <= FULL_SCAN_KEYS_MAX {
-            let first = self.next_child_prefix(&prefix_range(&stats.prefix), stats.prefix.len())?;
-            stats.has_children = first.is_some();
+        if stats.is_estimate && !stats.has_children {
+            let range = prefix_range(&stats.prefix);
+            stats.has_children = keys > FULL_SCAN_KEYS_MAX
+                || self
+                    .next_child_prefix(&range, stats.prefix.len())?
+                    .is_some();
         }
         Ok(stats)
     }
@@ -287,6 +313,15 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn case_is_folded_in_every_script_and_around_invalid_bytes() {
+        for (upper, lower) in [("ÜBER", "über"), ("ΟΔΟΣ", "οδος"), ("STRASSE", "straße")]
+        {
+            assert_eq!(fold_case(upper.as_bytes()), fold_case(lower.as_bytes()));
+        }
+        assert_eq!(fold_case(b"A\xff\xc3\x9c"), b"a\xff\xc3\xbc");
+    }
 
     #[test]
     fn a_path_segment_has_at_least_one_byte() {

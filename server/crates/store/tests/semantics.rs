@@ -330,7 +330,8 @@ fn key_search_paginates_and_filters_by_words() {
         search b/ + a            -> b/red=1 /1
         search a/ + c            -> /3
         search a/ re             -> a/Red=1 a/green=3 /2
-        search a/ re+n           -> a/green=3 /1
+        search a/ RE+n           -> a/green=3 /1
+        search a/ a              -> /0
         del a/green              -> @3 del 1
         search a/ re+n           -> /0
         ",
@@ -353,6 +354,13 @@ fn tombstones_are_visible_until_compacted() {
         deletion a               -> none
         put a 2                  -> @4
         deletion a               -> none
+        del a                    -> @5 del 1
+        put a 3                  -> @6
+        del a                    -> @7 del 1
+        put a 4                  -> @8
+        deletion a 8             -> @7
+        deletion a 7             -> @5
+        deletion a 4             -> none
         ",
     );
 }

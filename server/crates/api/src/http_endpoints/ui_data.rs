@@ -1,5 +1,7 @@
 //! Data for the web UI that no etcd RPC provides.
 
+use std::str::FromStr;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{Request, StatusCode, header};
@@ -49,6 +51,11 @@ fn parameter<B>(request: &Request<B>, name: &str) -> Vec<u8> {
     value.unwrap_or_default().into()
 }
 
+/// Decodes a numeric query parameter. `None` if it is missing or invalid.
+fn number<B, T: FromStr>(request: &Request<B>, name: &str) -> Option<T> {
+    str::from_utf8(&parameter(request, name)).ok()?.parse().ok()
+}
+
 pub(super) async fn recent<B>(
     member: &Member,
     request: &Request<B>,
@@ -64,8 +71,7 @@ pub(super) async fn recent<B>(
             checked => checked.map(|()| false)?,
         };
 
-    let seconds = String::from_utf8(parameter(request, "seconds")).ok();
-    let seconds = seconds.and_then(|seconds| seconds.parse().ok());
+    let seconds = number(request, "seconds");
     // Without the `seconds` parameter, return all the recent activity that the members have
     // retained.
     let mut recent = member
@@ -76,6 +82,7 @@ pub(super) async fn recent<B>(
     recent["is_admin"] = is_admin.into();
     let auth = member.keyspace.auth();
     let has_user = !is_anonymous && auth.is_enabled();
+    recent["auth_revision"] = has_user.then(|| auth.revision()).into();
     recent["user"] = match auth.try_resolve_user(&credentials) {
         Some(user) if has_user => Value::from(&*user),
         _ => Value::Null,
@@ -111,7 +118,8 @@ pub(super) async fn deletion<B>(
     request: &Request<B>,
 ) -> Result<Value, RequestError> {
     let key = parameter(request, "key");
-    let read = async { Ok(member.keyspace.reader().deletion_revision(&key)?) };
+    let before = number(request, "before");
+    let read = async { Ok(member.keyspace.reader().deletion_revision(&key, before)?) };
     let revision = read_authorized(member, request, &key, b"", read).await?;
     Ok(json!({ "revision": revision }))
 }
@@ -122,9 +130,7 @@ pub(super) async fn history<B>(
     request: &Request<B>,
 ) -> Result<Value, RequestError> {
     let key = parameter(request, "key");
-    let before = String::from_utf8_lossy(&parameter(request, "before"))
-        .parse()
-        .unwrap_or(0);
+    let before = number(request, "before").unwrap_or(0);
 
     let read = async {
         let report = member.archivers.look_up(key.clone().into(), before).await;
@@ -171,7 +177,7 @@ async fn scan<B>(
     wants_prefixes: bool,
 ) -> Result<Value, RequestError> {
     let after = parameter(request, "after");
-    let words = parameter(request, "words").to_ascii_lowercase();
+    let words = parameter(request, "words");
     let permit = SCAN_PERMITS
         .acquire()
         .await

@@ -6,7 +6,7 @@
 //! get a [c | \0] [limit=2] [rev=3] [sort=mod] [desc | asc] [keys] [count] [full] [maxmod=3]…
 //!                                                           -> @3 a=1 b=2 /2 [more]
 //! txn v(a)=0 val(a..c)>x ? put a 1 , get a : del a          -> @4 then [@4] [@4 a=1 /1]
-//! compact 3   grant 7 10   revoke 7   checkpoint 7 5   lease 7   deletion a   gc
+//! compact 3   grant 7 10   revoke 7   checkpoint 7 5   lease 7   deletion a [before]   gc
 //! prefixes [a/]                         (name=keys/bytes, `+`: has children) -> a/b/=3/12 a/c/+=9/90
 //! search a/ word+word after                               -> up to two keys with their value sizes /total
 //! ```
@@ -144,7 +144,8 @@ impl Store {
                 return format!("{}/{}", hits.collect::<String>(), page.count);
             }
             "deletion" => {
-                let revision = self.reader.deletion_revision(words[1].as_bytes());
+                let before = words.get(2).map(|word| word.parse().expect("a revision"));
+                let revision = self.reader.deletion_revision(words[1].as_bytes(), before);
                 let revision = revision.expect("the engine works");
                 return revision.map_or("none".to_owned(), |revision| format!("@{revision}"));
             }
