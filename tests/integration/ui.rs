@@ -3,8 +3,12 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod accessibility;
+mod editing;
 mod keys;
+mod kubernetes;
+mod lists;
 mod maintenance;
+mod outages;
 mod overview;
 mod proxy;
 mod screenshots;
@@ -24,6 +28,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::{accessibility_checker, browser_driver};
 use metastore_tests::member::free_port;
+use metastore_tests::raw_http::HttpRequest;
 use metastore_tests::{Binary, Member, eventually, http, scaled_timeout, skip};
 use serde_json::json;
 use tempfile::TempDir;
@@ -53,6 +58,7 @@ struct Page {
     address: String,
     /// chromedriver.
     _driver: KillOnDrop,
+    driver_port: u16,
     downloads: TempDir,
 }
 
@@ -118,6 +124,7 @@ impl Page {
             client,
             address: address.to_owned(),
             _driver: driver,
+            driver_port: port,
             downloads,
         };
         page.navigate("").await;
@@ -152,8 +159,42 @@ impl Page {
 
     /// Clicks on the button or link with this text.
     async fn click(&self, text: &str) {
-        let path = format!("//*[self::button or self::a][normalize-space()='{text}']");
-        self.click_on(Locator::XPath(&path)).await;
+        self.click_on(Locator::XPath(&control_path(text))).await;
+    }
+
+    /// Double-clicks on the button or link with this text. WebDriver would send two single clicks
+    /// if the machine is slow, so this uses the DevTools protocol.
+    async fn double_click(&self, text: &str) {
+        let path = control_path(text);
+        let (left, top, width, height) = retry(text, PAGE_TIMEOUT, || async {
+            self.client
+                .find(Locator::XPath(&path))
+                .await?
+                .rectangle()
+                .await
+        })
+        .await;
+        let session = self.client.session_id().await.unwrap().unwrap();
+        let driver = format!("127.0.0.1:{}", self.driver_port);
+        let route = format!("/session/{session}/goog/cdp/execute");
+
+        for count in [1, 2] {
+            for event in ["mousePressed", "mouseReleased"] {
+                let command = json!({"cmd": "Input.dispatchMouseEvent", "params": {
+                    "type": event, "button": "left", "clickCount": count,
+                    "x": left + width / 2.0, "y": top + height / 2.0,
+                }});
+                let request = HttpRequest::new("POST", &route).body(command.to_string());
+                let response = request.send(&driver).await;
+                assert_eq!(response.status, 200, "{}", response.text());
+            }
+        }
+    }
+
+    /// Clicks on a key in the key list, and waits until its value is shown.
+    async fn open_key(&self, key: &str) {
+        self.click_list_item(key).await;
+        self.wait_for_text(&format!("{key}\nrevision")).await;
     }
 
     /// Clicks on a prefix or key in the prefix tree or the key list.
@@ -178,6 +219,18 @@ impl Page {
             let field = self.client.find(Locator::Css(css)).await?;
             field.clear().await?;
             field.send_keys(text).await
+        })
+        .await;
+    }
+
+    /// Types into a field without clearing it.
+    async fn type_into(&self, css: &str, keys: &str) {
+        retry(&format!("{css} accepts input"), PAGE_TIMEOUT, || async {
+            self.client
+                .find(Locator::Css(css))
+                .await?
+                .send_keys(keys)
+                .await
         })
         .await;
     }
@@ -238,9 +291,18 @@ impl Page {
 
     /// Selects an option in the open dialog.
     async fn select(&self, name: &str, option: &str) {
-        let css = format!("dialog [name={name}]");
-        let field = self.client.find(Locator::Css(&css)).await.unwrap();
-        field.select_by_label(option).await.unwrap();
+        self.choose(&format!("dialog [name={name}]"), option).await;
+    }
+
+    async fn choose(&self, css: &str, option: &str) {
+        retry(&format!("{css} offers {option}"), PAGE_TIMEOUT, || async {
+            self.client
+                .find(Locator::Css(css))
+                .await?
+                .select_by_label(option)
+                .await
+        })
+        .await;
     }
 
     /// Asserts that no markup from a stored key or value was injected into the DOM.
@@ -300,6 +362,11 @@ impl Page {
     async fn close(self) {
         let _ = self.client.close().await;
     }
+}
+
+/// Returns the XPath of the button or link with this text.
+fn control_path(text: &str) -> String {
+    format!("//*[self::button or self::a][normalize-space()='{text}']")
 }
 
 async fn start_member(flags: &[&str]) -> Member {

@@ -174,6 +174,9 @@ async fn axe_finds_no_accessibility_violations() {
                     json!([]),
                     "{view}, light: {is_light}, narrow: {is_narrow}"
                 );
+                if *view == "watch" {
+                    page.fill("[aria-label=Prefix]", "/config/").await;
+                }
                 let overflows = "return document.documentElement.scrollWidth > innerWidth";
                 assert_eq!(
                     page.run_script(overflows).await,

@@ -79,7 +79,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.wait_for_text("- orange\n+ black").await;
         let (found, _) = client.get("/app/colour").await.unwrap();
         assert_eq!(found.unwrap().value, "black");
-        page.click("Save").await;
+        page.click("Overwrite this change").await;
         page.click("Delete").await;
         page.submit(&[]).await;
         page.wait_for_text("300 keys").await;
@@ -178,7 +178,7 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
         page.navigate("#/keys?key=/registry/secrets/shop/packed").await;
         page.wait_for_text("colour: •••• 7 bytes").await;
 
-        let with_managed_fields = r#"{"kind":"Parcel","metadata":{"name":"one","managedFields":[{"manager":"kubectl"}]}}"#;
+        let with_managed_fields = r#"{"apiVersion":"v1","kind":"Parcel","metadata":{"name":"one","managedFields":[{"manager":"kubectl"}]}}"#;
         client.put("parcel", with_managed_fields).await.unwrap();
         page.navigate("#/keys?key=parcel").await;
         page.wait_for_text("name: one").await;
@@ -211,7 +211,7 @@ async fn markup_in_keys_and_values_is_escaped() {
             .await
             .unwrap();
         let secret =
-            r#"{"kind": "Secret", "metadata": {"name": "broken"}, "data": {"key": "%%%"}}"#;
+            r#"{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "broken"}, "data": {"key": "%%%"}}"#;
         client.put("hostile/secret", secret).await.unwrap();
 
         let page = Page::open(&member.endpoint()).await;
@@ -242,12 +242,12 @@ async fn markup_in_keys_and_values_is_escaped() {
         let values = [
             r#"{"message":{"toString":1}}"#.to_owned(),
             r#"[{"type":{"toString":1}}]"#.to_owned(),
-            r#"{"kind":"A","metadata":{"name":"a","namespace":{"toString":1}}}"#.to_owned(),
-            format!(r#"{{"kind":"A","metadata":{{"name":"a"}},"spec":{deeply_nested}}}"#),
-            format!(r#"{{"kind":"Secret","metadata":{{"name":"a"}},"data":{{"a":{{"toString":1}},"b":"{padded}"}}}}"#),
+            r#"{"apiVersion":"v1","kind":"A","metadata":{"name":"a","namespace":{"toString":1}}}"#.to_owned(),
+            format!(r#"{{"apiVersion":"v1","kind":"A","metadata":{{"name":"a"}},"spec":{deeply_nested}}}"#),
+            format!(r#"{{"apiVersion":"v1","kind":"Secret","metadata":{{"name":"a"}},"data":{{"a":{{"toString":1}},"b":"{padded}"}}}}"#),
         ];
         for (number, value) in values.into_iter().enumerate() {
-            let key = format!("odd/{number}");
+            let key = format!("/registry/odd/{number}");
             client.put(key.clone(), value.clone()).await.unwrap();
             client.put(key.clone(), value).await.unwrap();
             for tab in ["value", "history", "edit"] {
@@ -259,12 +259,12 @@ async fn markup_in_keys_and_values_is_escaped() {
         // A protobuf object with 131,072 repetitions of an unknown field.
         let header = b"k8s\0\x0a\x07\x0a\x02v1\x12\x01A\x12\x80\x80\x10";
         let repeated = [header.to_vec(), b"\x08\x01".repeat(1 << 17)].concat();
-        client.put("odd/repeated", repeated).await.unwrap();
-        page.navigate("#/keys?key=odd/repeated").await;
-        page.wait_for_text("odd/repeated\nrevision").await;
+        client.put("/registry/odd/repeated", repeated).await.unwrap();
+        page.navigate("#/keys?key=/registry/odd/repeated").await;
+        page.wait_for_text("/registry/odd/repeated\nrevision").await;
 
-        client.put("odd/last", "the end").await.unwrap();
-        page.navigate("#/watch?prefix=odd/").await;
+        client.put("/registry/odd/last", "the end").await.unwrap();
+        page.navigate("#/watch?prefix=/registry/odd/").await;
         page.wait_for_text("+ last the end").await;
         page.wait_for_text("+ 0 {\"message\"").await;
         page.wait_for_result("return document.querySelector('#problem').textContent", json!("")).await;

@@ -1,5 +1,6 @@
 //! Maintenance actions, and the state of point-in-time recovery.
 
+use fantoccini::Locator;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::cluster::STABLE_LEADER_FLAGS;
 use metastore_tests::{Binary, Cluster};
@@ -90,6 +91,14 @@ async fn a_follower_runs_maintenance_on_other_members() {
         page.submit(&[]).await;
         page.wait_for_text("Transfer leadership: done").await;
         assert_eq!(cluster.leader().await, new_leader);
+        page.click("Transfer …").await;
+        page.wait_for_element("dialog").await;
+        let text = page.text().await;
+        assert!(
+            !text.contains(&format!("instead of m{old_leader}")),
+            "{text}"
+        );
+        page.click("Cancel").await;
         page.click("Overview").await;
         for member in 0..3 {
             page.wait_for_text(&format!("m{member} defragmented its store"))
@@ -122,12 +131,33 @@ async fn archiver_lag_archived_versions_and_undo_are_shown() {
         page.navigate("#/keys?key=app/colour").await;
         page.wait_for_text("This key has been deleted.").await;
         page.wait_for_count("ol.history > li", 3).await;
-        page.click("Undo").await;
+        page.double_click("Undo").await;
         page.wait_for_text("app/colour was deleted at").await;
         page.assert_accessible().await;
         page.submit(&[]).await;
         page.wait_for_text("version 1").await;
         assert_eq!(fixture.keys("app/").await["app/colour"].0, "blue");
+        page.wait_for_text("Undo the deletion of app/colour: done")
+            .await;
+        page.wait_for_count("dialog", 0).await;
+
+        // The history of a live key continues in the archive, and can be restored from there.
+        for value in ["cyan", "pink"] {
+            fixture.put("app/colour", value).await;
+        }
+        fixture
+            .wait_for_archive(fixture.advance_and_compact().await)
+            .await;
+        page.wait_for_text("version 3").await;
+        page.click("History").await;
+        page.wait_for_count("ol.history > li", 3).await;
+        page.click_on(Locator::Css(".history li:nth-child(2) summary"))
+            .await;
+        page.wait_for_text("- blue\n+ cyan").await;
+        page.click("Restore this version").await;
+        page.submit(&[]).await;
+        page.wait_for_text("version 4").await;
+        assert_eq!(fixture.keys("app/").await["app/colour"].0, "cyan");
 
         page.navigate("#/keys?key=app/never").await;
         page.wait_for_text("There is no such key.").await;

@@ -89,6 +89,10 @@ async fn users_log_in_and_see_only_permitted_keys() {
                 page.click("Watch").await;
                 page.wait_for_text("Enter a prefix that you have access to.")
                     .await;
+                page.fill("[aria-label=Prefix]", "own/").await;
+                page.press_key(Key::Enter).await;
+                page.wait_for_text("+ key mine").await;
+                page.wait_for_element("#problem[hidden]").await;
                 page.navigate("#/keys?key=secret").await;
             }
         }
@@ -115,6 +119,57 @@ async fn users_log_in_and_see_only_permitted_keys() {
         )
         .await;
         page.wait_for_text("3 keys").await;
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn nothing_stays_readable_after_a_login_has_ended() {
+    run_browser_test(TEST_TIMEOUT, async {
+        const ROOT: &[(&str, &str)] = &[("name", "root"), ("password", "pass")];
+        let mut member = start_member(&[]).await;
+        member.client().put("secret", "hunter2").await.unwrap();
+        let page = Page::open(&member.endpoint()).await;
+        let assert_logged_out = async || {
+            page.wait_for_element("dialog [name=password]").await;
+            page.press_key(Key::Escape).await;
+            page.wait_for_count("dialog", 0).await;
+            page.wait_for_text("Log in to see this view.").await;
+            let source = page.client.source().await.unwrap();
+            assert!(!source.contains("hunter2"), "{source}");
+        };
+
+        page.click("Users").await;
+        page.wait_for_text("Authentication is off.").await;
+        enable_auth(&member).await;
+        page.submit(ROOT).await;
+        page.wait_for_text("metastorectl --user root role add editor")
+            .await;
+        page.fill("main [type=search]", "secret").await;
+        page.wait_for_count("[aria-label=Users] tbody tr", 1).await;
+
+        page.click("Keys").await;
+        page.open_key("secret").await;
+        member.kill();
+        member.restart().await;
+        assert_logged_out().await;
+        page.click("Log in").await;
+        page.submit(ROOT).await;
+        page.wait_for_text("hunter2").await;
+
+        // Like the browser's menu item, this copies the tab's session storage.
+        let first_tab = page.client.window().await.unwrap();
+        page.run_script("window.open(location.href)").await;
+        let tabs = page.client.windows().await.unwrap();
+        let second_tab = tabs.into_iter().find(|tab| *tab != first_tab).unwrap();
+        page.client.switch_to_window(second_tab).await.unwrap();
+        page.wait_for_element("#edit").await;
+        page.click("Log out").await;
+        page.wait_for_element("dialog [name=password]").await;
+        page.client.switch_to_window(first_tab).await.unwrap();
+        assert_logged_out().await;
         page.close().await;
     })
     .await;

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::{Page, TEST_TIMEOUT, run_browser_test, start_member, stored_object};
 
 /// Limit on the total transfer size of the web UI's files.
-const UI_BYTES_MAX: u64 = 68 * 1024;
+const UI_BYTES_MAX: u64 = 84 * 1024;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]

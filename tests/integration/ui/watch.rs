@@ -82,16 +82,25 @@ async fn the_watch_view_hides_only_kubernetes_heartbeat_updates() {
             client.put(summary.len().to_string(), after).await.unwrap();
             page.wait_for_text(summary).await;
         }
-        let heartbeat = |number| format!(r#"{{"renewTime":"2026-12-25T10:00:00.{number}Z"}}"#);
-        client.put("node", heartbeat(0)).await.unwrap();
-        page.wait_for_text("+ node").await;
+        let lease =
+            r#""apiVersion":"coordination.k8s.io/v1","kind":"Lease","metadata":{"name":"a"}"#;
+        let heartbeat = |number| {
+            format!(r#"{{{lease},"spec":{{"renewTime":"2026-12-25T10:00:00.{number}Z"}}}}"#)
+        };
+        client.put("/registry/node", heartbeat(0)).await.unwrap();
+        page.wait_for_text("+ /registry/node").await;
         page.click("Pause").await;
         for number in 1..=400 {
-            client.put("node", heartbeat(number)).await.unwrap();
+            client
+                .put("/registry/node", heartbeat(number))
+                .await
+                .unwrap();
         }
         page.wait_for_text("Paused. Changes pending: 400.").await;
         page.click("Resume").await;
         page.wait_for_text("300 of 309 are hidden.").await;
+        page.wait_for_text("Older changes that were dropped: 100.")
+            .await;
         page.wait_for_text("waitTime: 5 → 500").await;
 
         // During a burst, the list shows the newest changes and a count of the rest.

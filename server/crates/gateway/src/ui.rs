@@ -36,7 +36,7 @@ static ASSETS: LazyLock<Vec<Asset>> = LazyLock::new(|| {
     files! {
         "index.html" "style.css" "main.js" "elements.js" "api.js" "bytes.js" "recent.js" "overview.js" "plot.js"
         "keys.js" "key.js" "store.js" "value.js" "kubernetes.js" "kubernetes.txt" "watch.js" "leases.js" "users.js"
-        "maintenance.js" "archive.js"
+        "maintenance.js" "archive.js" "actions.js" "errors.js" "editor.js" "search.js"
     }
 });
 
@@ -69,13 +69,20 @@ impl Asset {
     }
 }
 
-/// Strips comment lines and indentation, which saves over 10%, and gzips the rest.
+/// Strips comment lines and indentation, which saves over 10%, and gzips the rest. A JSDoc comment
+/// that begins a line must also end one.
 fn compress(content: &[u8]) -> Bytes {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    let mut is_in_jsdoc = false;
+    let mut is_comment = |line: &[u8]| {
+        let is_jsdoc = is_in_jsdoc || line.starts_with(b"/**");
+        is_in_jsdoc = is_jsdoc && !line.trim_ascii_end().ends_with(b"*/");
+        is_jsdoc || line.starts_with(b"//")
+    };
     content
         .split_inclusive(|byte| *byte == b'\n')
         .map(<[u8]>::trim_ascii_start)
-        .filter(|line| !line.starts_with(b"//"))
+        .filter(|line| !is_comment(line))
         .try_for_each(|line| encoder.write_all(line))
         .and_then(|()| encoder.finish())
         .expect("writing to a Vec cannot fail")
@@ -159,6 +166,17 @@ fn redirect() -> HttpResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stripping_jsdoc_comments_removes_no_code() {
+        for Asset { name, content, .. } in ASSETS.iter() {
+            for line in std::str::from_utf8(content).expect("text").lines() {
+                let line = line.trim();
+                let has_code_after_comment = line.starts_with(['/', '*']) && line.contains("*/ ");
+                assert!(!has_code_after_comment, "{name}: {line}");
+            }
+        }
+    }
 
     #[test]
     fn all_imported_files_are_served() {

@@ -3,23 +3,35 @@
 // The login is in session storage, so it survives a reload and is gone when the tab is closed. The
 // key is the path, because a proxy may serve several clusters from one origin.
 const LOGIN_KEY = location.pathname;
+const NO_LOGIN = { token: "", user: "", lastLogout: null };
 let token = "";
 // The name of the logged-in user. Empty without a login, even if a certificate names a user.
 export let user = "";
-try {
-  ({ token, user } = JSON.parse(sessionStorage.getItem(LOGIN_KEY)) ?? { token, user });
-} catch {
-  // The browser blocks storage.
-}
+// A duplicated tab has a copy of the login, and etcd's API cannot revoke a token. So a logout leaves
+// a mark in local storage, which all tabs share. A login is valid while that mark is unchanged.
+let lastLogout = null;
+const logoutKey = (name) => `${LOGIN_KEY} logout ${name}`;
 
-function setLogin(login) {
-  ({ token, user } = login);
+// If the browser blocks storage, a login lasts until the next reload.
+function tryStorage(access) {
   try {
-    sessionStorage.setItem(LOGIN_KEY, JSON.stringify(login));
+    return access();
   } catch {
-    // The login then lasts until the next reload.
+    return null;
   }
 }
+const readLastLogout = (name) => tryStorage(() => localStorage.getItem(logoutKey(name)));
+
+function setLogin(login) {
+  ({ token, user, lastLogout = null } = login);
+  tryStorage(() => sessionStorage.setItem(LOGIN_KEY, JSON.stringify(login)));
+}
+
+export const forgetLogin = () => setLogin(NO_LOGIN);
+export const isLoggedOutElsewhere = () => Boolean(user) && readLastLogout(user) !== lastLogout;
+
+setLogin(tryStorage(() => JSON.parse(sessionStorage.getItem(LOGIN_KEY))) ?? NO_LOGIN);
+if (isLoggedOutElsewhere()) forgetLogin();
 
 // Whether the page comes from `metastorectl ui` or `kubectl metastore ui`.
 export let isProxied = false;
@@ -35,6 +47,11 @@ const EXPLANATIONS = [
   ["^CommonName", "This member accepts a certificate that names a user only with --enable-http-cert-auth."],
 ];
 
+// Errors that have the status of an outage or a crash, but mean that the request was not executed.
+const REJECTIONS = /unhealthy cluster|not enough started members|too many requests|corrupt cluster/;
+// Longer than a member's own request timeout.
+export const WRITE_TIMEOUT_MILLISECONDS = 15000;
+
 function explain(reason) {
   const text = reason.replace(/^(rpc error: code = \w+ desc = )?(etcdserver: |metastore: )?(mvcc: )?/, "");
   const [, explanation] = EXPLANATIONS.find(([pattern]) => new RegExp(pattern).test(text)) ?? [];
@@ -46,9 +63,11 @@ export class CallError extends Error {
     super(explain(reason), options);
     this.status = status;
     this.reason = reason;
+    // Whether a write may have been executed, or may still be.
+    this.isOutcomeUnknown = (status === 0 || status >= 499) && !REJECTIONS.test(reason);
   }
 
-  // Whether the outcome is unknown: the request may still be executed.
+  // Whether the member or its cluster did not respond.
   get isIndeterminate() {
     return [0, 502, 503, 504].includes(this.status);
   }
@@ -100,6 +119,14 @@ async function post(path, message, signal) {
 export const call = async (path, message = {}, signal = undefined) =>
   (await post(path, message, signal)).json().catch(failResponse);
 
+// Reads the member's settings for the web UI, which change when it restarts with other flags.
+export async function readSettings() {
+  const signal = AbortSignal.timeout(WRITE_TIMEOUT_MILLISECONDS);
+  const response = await fetch("settings.json", { signal }).catch(failConnection);
+  if (!response.ok) throw new CallError(response.status, "This member does not serve the web UI now.");
+  return response.json().catch(failResponse);
+}
+
 // Reads data that etcd's API does not have. The parameters are in the query, and there is no body.
 export const read = async (path, signal) => (await post(path, undefined, signal)).json().catch(failResponse);
 
@@ -132,9 +159,14 @@ export async function* stream(path, message, signal) {
   }
 }
 
-export const logOut = () => setLogin({ token: "", user: "" });
+// Ends the user's login in all tabs of this browser.
+export function logOut() {
+  tryStorage(() => localStorage.setItem(logoutKey(user), String(Date.now())));
+  forgetLogin();
+}
 
 export async function logIn(name, password) {
-  logOut();
-  setLogin({ token: (await call("auth/authenticate", { name, password })).token, user: name });
+  forgetLogin();
+  const response = await call("auth/authenticate", { name, password });
+  setLogin({ token: response.token, user: name, lastLogout: readLastLogout(name) });
 }

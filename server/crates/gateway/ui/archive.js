@@ -1,8 +1,9 @@
 // Reads compacted versions of a key from the archive of `metastore-history`.
 
+import { perform } from "./actions.js";
 import { read } from "./api.js";
 import { parse, percentEncode } from "./bytes.js";
-import { openDialog, h } from "./elements.js";
+import { openDialog, h, shorten } from "./elements.js";
 import * as store from "./store.js";
 
 const lookUp = (key, before, signal) =>
@@ -31,7 +32,9 @@ export async function undo(key, signal) {
   const version = await deleted(key, signal);
   const plan = h("pre", { tabindex: 0 }, version?.plan ?? "The archive has no deletion of this key.");
   if (!version?.canUndo) return openDialog("This key cannot be restored here", "", "Close", plan).then(() => false);
-  return openDialog("Undo the deletion?", "", "Undo", plan, false, (_, report, closed) =>
-    store.compareAndSwap(key, { ...store.MISSING, lease: version.lease }, version.bytes, report, closed),
+  const write = (report) =>
+    store.compareAndSwap(key, { ...store.MISSING, lease: version.lease }, version.bytes, report);
+  return openDialog("Undo the deletion?", "", "Undo", plan, false, (_, onProgress) =>
+    perform(`Undo the deletion of ${shorten(key)}`, write, { onProgress }),
   );
 }

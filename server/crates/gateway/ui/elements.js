@@ -51,6 +51,14 @@ export function duration(seconds) {
 
 // Returns the key up to and including its last slash.
 export const prefixOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
+const NAME_LENGTH_MAX = 120;
+// Omits the middle of a key that is too long for a heading or a message.
+export function shorten(key) {
+  const [characters, half] = [[...key], NAME_LENGTH_MAX / 2];
+  return characters.length > NAME_LENGTH_MAX
+    ? [...characters.slice(0, half), "…", ...characters.slice(-half)].join("")
+    : key;
+}
 export const link = (parameters) =>
   `#/keys?${Object.entries(parameters)
     .filter(([, value]) => value !== undefined)
@@ -81,19 +89,33 @@ export const bar = (value, max, isBad) =>
 export const copy =
   (text) =>
   ({ currentTarget }) => {
-    const field = h("textarea", text);
+    // The field only provides a selection. Copying its content would turn CRLF into LF.
+    const oncopy = (event) => {
+      event.clipboardData.setData("text/plain", text);
+      event.preventDefault();
+    };
+    const field = h("textarea", { oncopy }, " ");
     currentTarget.after(field);
     field.select();
     document.execCommand("copy");
     field.remove();
     currentTarget.replaceChildren("Copied");
+    currentTarget.focus();
   };
-export const command = (text) =>
-  h(
+
+let userFlag = "";
+// Sets the user whom sample commands log in as. Empty if they need no password.
+export function setCommandUser(name) {
+  userFlag = name && ` --user ${/^\w[\w.@-]*$/.test(name) ? name : "NAME"}`;
+}
+export function command(template) {
+  const text = template.replace(/^metastorectl(?= )/, `$&${userFlag}`);
+  return h(
     "span.command",
     h("code", text),
-    h("button.quiet", { "aria-label": `Copy ${text}`, onclick: copy(text) }, icon("copy")),
+    h("button.quiet", { type: "button", "aria-label": `Copy ${text}`, onclick: copy(text) }, icon("copy")),
   );
+}
 export const steps = (items) =>
   h(
     "ol.steps",
@@ -145,7 +167,7 @@ export function table(caption, headers, rows) {
 }
 
 // Runs a form's action, and shows its progress in the form. The fields are read-only until the
-// action is done.
+// action has failed. After a success, the form cannot be submitted again.
 export async function submitForm(form, work) {
   const [statusLine, button] = ["[role=status]", "footer > :last-child"].map((query) => form.querySelector(query));
   if (button.ariaBusy === "true") return false;
@@ -161,16 +183,21 @@ export async function submitForm(form, work) {
     });
     return true;
   } catch (error) {
-    statusLine.replaceChildren(h("strong.bad", error.message), ...(error.details ?? []));
-    return false;
-  } finally {
+    statusLine.replaceChildren(
+      error.isOutcomeUnknown
+        ? h("strong.warn", `The outcome is unknown. ${error.message}`)
+        : h("strong.bad", error.message),
+    );
     setBusy(false);
+    return false;
   }
 }
 
 // Opens a modal dialog with `fields` between the text and the buttons. It stays open until `work`
-// is done. Returns the fields' values, or null if the user cancelled.
+// is done. Returns the fields' values, or null if the user cancelled or the dialog is already open.
 export function openDialog(title, text, action, fields, isDangerous, work) {
+  if ([...document.querySelectorAll("dialog[open]")].some(({ ariaLabel }) => ariaLabel === title))
+    return Promise.resolve(null);
   const closed = new AbortController();
   const values = () => Object.fromEntries(new FormData(form));
   const preventCloseIfDirty = (event) => {
@@ -179,7 +206,7 @@ export function openDialog(title, text, action, fields, isDangerous, work) {
   const submit = async (event) => {
     if (!work) return;
     event.preventDefault();
-    if (await submitForm(form, (report) => work(values(), report, closed.signal))) dialog.close("yes");
+    if (await submitForm(form, (report) => work(values(), report))) dialog.close("yes");
   };
   const form = h(
     "form",
@@ -218,6 +245,16 @@ export function openDialog(title, text, action, fields, isDangerous, work) {
       { once: true },
     );
   });
+}
+
+// Removes a parameter that opened a dialog from the address, so that a reload does not reopen it.
+export function dropParameter(name) {
+  const [path, query] = location.hash.split("?");
+  const rest = query
+    ?.split("&")
+    .filter((part) => part.split("=")[0] !== name)
+    .join("&");
+  if (rest !== query) history.replaceState(null, "", rest ? `${path}?${rest}` : path);
 }
 
 // Makes a whole list one tab stop. The arrow keys, Home and End move within it.

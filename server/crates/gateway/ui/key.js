@@ -1,10 +1,14 @@
-// The detail view of a key: its value, its history, and an editor that saves with compare-and-swap.
+// The detail view of a key: its value, its history, and the actions on it.
 
-import { asText, encode, bytesEqual, inputKey } from "./bytes.js";
-import { openDialog, submitForm, copy, count, date, facts, prefixOf, h, link, number, size, time } from "./elements.js";
+import { perform } from "./actions.js";
+import * as archive from "./archive.js";
+import { asText, encode, bytesEqual, inputKey, show } from "./bytes.js";
+import { drafts, editor, restoreLineEnds } from "./editor.js";
+import { openDialog, copy, count, date, facts, prefixOf, h, link, number, shorten, size, time } from "./elements.js";
+import { withRetries } from "./errors.js";
 import { revisionTimestamp } from "./recent.js";
 import * as store from "./store.js";
-import { diffLines, availableFormats, isKubernetesObject, parse, prepare, summary } from "./value.js";
+import { belongsToApiServer, diffLines, availableFormats, isSecret, nameOf, parse, prepare, summary } from "./value.js";
 
 const VERSIONS_PER_PAGE = 12;
 // The number of context lines in a diff.
@@ -23,9 +27,16 @@ const revisionTime = (revision, timestamp) =>
     : revisionTimestamp(Number(revision)) && time(revisionTimestamp(Number(revision)), false);
 // Calls a function of archive.js, if an archiver is connected. If the call fails, the cluster's own
 // data is still shown.
-const fromArchive = ({ status, signal, reportError }, name, ...rest) =>
-  status.history && import("./archive.js").then((archive) => archive[name](...rest, signal)).catch(reportError);
-const leaseText = ({ lease }) => (lease === "0" ? "no lease" : `lease ${BigInt(lease).toString(16)}`);
+const fromArchive = ({ status, signal, reportError }, read, ...rest) =>
+  status.history && read(...rest, signal).catch(reportError);
+const leaseId = ({ lease }) => BigInt(lease).toString(16);
+const leaseText = (version) => (version.lease === "0" ? "no lease" : `lease ${leaseId(version)}`);
+// Puts a key, or deletes it if `bytes` is null, as an action of the user.
+const write = (verb, key, expected, bytes, onProgress) =>
+  perform(`${verb} ${shorten(key)}`, (report) => store.compareAndSwap(key, expected, bytes, report), { onProgress });
+// Makes invisible characters visible, without which two different lines would look the same.
+const reveal = (line) =>
+  line.replace(/(?!\t)[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (char) => (char === "\r" ? "\\r" : show(encode(char))));
 
 // Replaces a view's content, and restores the focus to the value or to the control with the same
 // label.
@@ -41,7 +52,7 @@ function replace(main, children) {
 
 // Field names are dimmed, so that the values stand out.
 function renderLine([mark, line], sign = "") {
-  const [, name, rest] = line.match(/^(\s*(?:- )?(?:"[^"]*"|[\w./-]+):)(.*)$/) ?? [null, "", line];
+  const [, name, rest] = line.match(/^(\s*(?:- )?(?:"[^"]*"|[\w./-]+):)(.*)$/s) ?? [null, "", line];
   return h(`span${DIFF_CLASSES[mark]}`, sign, name && h("i", name), `${rest}\n`);
 }
 
@@ -57,25 +68,26 @@ function renderValue(lines) {
 }
 const unmarkedLines = (text) => text.split("\n").map((line) => [" ", line]);
 
-// Shows a key and keeps it up to date. A failed read is retried at the next status poll. On a
-// redraw, `oldText` is the previous value as text, which is used to highlight the changed lines.
-export function showKey(view, key, oldText) {
-  const { signal, reportError } = view;
-  const retry = () => {
-    reportError();
-    showKey(view, key, oldText);
-  };
-  draw(view, key, oldText).catch((error) => {
-    reportError(error);
-    if (error.status !== 403) document.addEventListener("status", retry, { once: true, signal });
-  });
+// Shows a key and keeps it up to date.
+export function showKey(view, key) {
+  let oldText;
+  const redraw = withRetries(async () => {
+    const { text, nextChange } = await draw(view, key, oldText);
+    oldText = text;
+    nextChange?.then(redraw, view.reportError);
+  }, view.signal);
+  redraw();
 }
 
+// Returns the value as text, and a promise for the time to redraw. On a redraw, `oldText` is the
+// previous text, which is used to highlight the changed lines.
 async function draw(view, key, oldText) {
   const { main, parameters, signal, reportError, isReadOnly } = view;
-  const entry = await store.read(key, 0, signal);
+  const { entry, storeRevision } = await store.lookUp(key, 0, signal);
+  const waitForChange = () =>
+    store.waitForChange(key, { signal, reportError, isSingleKey: true, next: storeRevision + 1n });
   if (!entry) {
-    const last = (await store.readDeleted(key, signal)) || (await fromArchive(view, "deleted", key));
+    const last = (await store.readDeleted(key, 0, signal)) || (await fromArchive(view, archive.deleted, key));
     const canUndo = last && view.status.history;
     const versions = last && (await history(view, key, last, oldText !== undefined));
     signal.throwIfAborted();
@@ -87,19 +99,16 @@ async function draw(view, key, oldText) {
         h(
           "div.tools",
           canUndo &&
-            h("button.main", { onclick: async () => (await fromArchive(view, "undo", key)) && refresh() }, "Undo"),
+            h(
+              "button.main",
+              { onclick: async () => (await fromArchive(view, archive.undo, key)) && refresh() },
+              "Undo",
+            ),
           h(canUndo ? "button" : "button.main", { onclick: () => create(key).catch(reportError) }, "Create it"),
         ),
       versions,
     ]);
-    await store.waitForChange(key, {
-      signal,
-      reportError,
-      isSingleKey: true,
-      next: BigInt(last && !last.plan ? last.deleted + 1 : 0),
-    });
-    showKey(view, key, "");
-    return;
+    return { text: "", nextChange: waitForChange() };
   }
   await prepare(entry.bytes);
   signal.throwIfAborted();
@@ -119,7 +128,7 @@ async function draw(view, key, oldText) {
     h("button", { onclick: copy(text) }, "Copy"),
     !isReadOnly && [
       h("a.button", { id: "edit", href: link({ key, show: "edit" }) }, "Edit"),
-      h("button.danger", { onclick: () => remove(key, entry, object).catch(reportError) }, "Delete"),
+      h("button.danger", { onclick: () => remove(key, entry).catch(reportError) }, "Delete"),
     ],
   ];
   const lines = oldText === undefined ? unmarkedLines(text) : diffLines(oldText, text).filter(([mark]) => mark !== "-");
@@ -127,16 +136,16 @@ async function draw(view, key, oldText) {
     activeTab === "history"
       ? await history(view, key, entry, oldText !== undefined)
       : activeTab === "edit"
-        ? editor(view, key, entry, object)
+        ? editTab(view, key, entry, object)
         : renderValue(lines);
   signal.throwIfAborted();
   const changedAt = revisionTime(entry.revision);
   replace(main, [
     h(
       "h1",
-      isKubernetesObject(object)
-        ? [h("span.soft", `${object.kind} `), object.metadata.name]
-        : key.slice(prefixOf(key).length) || key,
+      nameOf(object)
+        ? [h("span.soft", `${object.kind} `), shorten(nameOf(object))]
+        : shorten(key.slice(prefixOf(key).length) || key),
     ),
     h("p.key", h("a", { href: link({ prefix: prefixOf(key) }) }, key)),
     facts([
@@ -145,28 +154,27 @@ async function draw(view, key, oldText) {
       changedAt && `changed at ${changedAt}`,
       `version ${number(entry.version)}`,
       size(entry.bytes.length),
-      entry.lease !== "0" && h("a", { href: "#/leases" }, leaseText(entry)),
+      entry.lease !== "0" && h("a", { href: `#/leases?lease=${leaseId(entry)}` }, leaseText(entry)),
+      drafts.has(key) && activeTab !== "edit" && h("strong.warn", "you have an unsaved draft"),
     ]),
     h("div.tools", h("nav", { "aria-label": "Tabs" }, tab("value", "Value"), tab("history", "History")), tools),
     content,
   ]);
   if (activeTab === "edit") {
     main.querySelector("textarea")?.focus();
-    return;
+    return { text };
   }
-  // Redraw when the key changes, with the changed lines marked.
-  if (entry.isStale)
-    await new Promise((resolve) => {
+  const waitForStatus = () =>
+    new Promise((resolve) => {
       document.addEventListener("status", resolve, { once: true, signal });
     });
-  else await store.waitForChange(key, { signal, reportError, isSingleKey: true, next: entry.storeRevision + 1n });
-  showKey(view, key, text);
+  return { text, nextChange: entry.isStale ? waitForStatus() : waitForChange() };
 }
 
 // Renders a diff of two versions, using the first display format in which they differ.
 function renderDiff(before, after) {
   const newFormats = new Map(availableFormats(after.bytes));
-  const isRedacted = parse(after.bytes)?.kind === "Secret";
+  const isRedacted = isSecret(parse(after.bytes));
   const texts = availableFormats(before.bytes)
     .slice(0, isRedacted ? 1 : undefined)
     .map(([name, toText]) => [toText(), newFormats.get(name)?.()])
@@ -185,7 +193,8 @@ function renderDiff(before, after) {
     lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1).some(([mark]) => mark !== " ");
   const parts = [];
   for (let index = 0; index < lines.length && parts.length < LINES_MAX; index += 1) {
-    if (isNearChange(index)) parts.push(renderLine(lines[index], `${lines[index][0]} `));
+    const [mark, line] = lines[index];
+    if (isNearChange(index)) parts.push(renderLine([mark, reveal(line)], `${mark} `));
     else if (isNearChange(index + 1)) parts.push(h("span.soft", "⋯"));
   }
   return h("pre", parts);
@@ -196,24 +205,26 @@ async function history(view, key, latest, isRedraw) {
   const { main, parameters, signal, reportError, isReadOnly } = view;
   const limit = Number(parameters.get("versions")) || VERSIONS_PER_PAGE;
   const versions = [latest];
-  const needsMore = () => versions.length <= limit && versions.at(-1).version > 1;
-  let isCompacted = false;
-  while (needsMore() && !isCompacted) {
-    const previous = await store.read(key, versions.at(-1).revision - 1n, signal).catch((error) => {
+  const needsMore = () => versions.length <= limit;
+  while (needsMore()) {
+    const { version, revision } = versions.at(-1);
+    // Before version 1, the key may have existed until a deletion.
+    const read = version > 1 ? store.read(key, revision - 1n, signal) : store.readDeleted(key, revision, signal);
+    const previous = await read.catch((error) => {
       if (!error.message?.includes("compacted")) throw error;
     });
-    if (previous) versions.push(previous);
-    else isCompacted = true;
+    if (!previous) break;
+    versions.push(previous);
   }
-  while (needsMore()) {
-    const older = await fromArchive(view, "before", key, versions.at(-1).revision);
+  while (needsMore() && versions.at(-1).version > 1) {
+    const older = await fromArchive(view, archive.before, key, versions.at(-1).revision);
     if (!older?.length) break;
     versions.push(...older);
   }
   await prepare(...versions.map(({ bytes }) => bytes));
   const current = latest.deleted ? store.MISSING : latest;
   const restore = async (version) => {
-    const warning = isKubernetesObject(parse(version.bytes))
+    const warning = belongsToApiServer(key, version.bytes)
       ? "This bypasses the API server and its validation. Prefer kubectl. "
       : "";
     const effect = `${warning}This version had ${leaseText(version)}. The key ${current.lease === "0" ? "will have no lease" : `keeps ${leaseText(current)}`}.`;
@@ -224,11 +235,11 @@ async function history(view, key, latest, isRedraw) {
         "Restore",
         null,
         false,
-        (_, report, closed) => store.compareAndSwap(key, current, version.bytes, report, closed),
+        (_, onProgress) => write("Restore", key, current, version.bytes, onProgress),
       ))
     )
       return;
-    open({ key });
+    if (!signal.aborted) open({ key });
     refresh();
   };
   const previousDetails = isRedraw ? [...main.querySelectorAll("details")] : [];
@@ -239,12 +250,15 @@ async function history(view, key, latest, isRedraw) {
   return h(
     "ol.history",
     versions.slice(0, limit).map((version, index) => {
-      const previous = versions[index + 1];
+      const deletion = versions[index + 1]?.deleted;
+      const previous = !deletion && versions[index + 1];
       const title = previous
         ? summary(previous.bytes, version.bytes)
-        : version.version === 1
-          ? "created"
-          : "earlier versions are compacted";
+        : deletion
+          ? `created again, after a deletion at revision ${number(deletion)}`
+          : version.version === 1
+            ? "created"
+            : "earlier versions are compacted";
       const content = h("div");
       const details = h(
         "details",
@@ -284,17 +298,10 @@ async function history(view, key, latest, isRedraw) {
   );
 }
 
-// Unsaved edits, each with the version that it is based on, so that the back button loses nothing.
-const drafts = new Map();
-document.addEventListener("userchange", () => drafts.clear());
-window.addEventListener("beforeunload", (event) => {
-  const hasUnsavedText = [...document.querySelectorAll("dialog textarea")].some(({ value }) => value);
-  if (drafts.size || hasUnsavedText) event.preventDefault();
-});
-
-function editor({ signal }, key, entry, object) {
-  if (isKubernetesObject(object)) {
-    const { name, namespace } = object.metadata;
+function editTab({ signal }, key, entry, object) {
+  if (belongsToApiServer(key, entry.bytes)) {
+    const [name, { namespace }] = [nameOf(object), object.metadata];
+    if (!name) return h("p", "The API server owns this value, and keeps it up to date itself.");
     return h(
       "p",
       "The API server owns this object. Edit it with kubectl: ",
@@ -304,78 +311,33 @@ function editor({ signal }, key, entry, object) {
       ),
     );
   }
-  const text = asText(entry.bytes);
-  // A text field would change line endings.
-  if (text === null || text.includes("\r"))
-    return h("p", "This value cannot be edited as text. metastorectl can write any bytes.");
-  const draft = drafts.get(key);
-  let base = draft?.base ?? entry;
-  const saveDraft = () => {
-    if (field.value === asText(base.bytes)) drafts.delete(key);
-    else drafts.set(key, { text: field.value, base });
-  };
-  const field = h("textarea", { "aria-label": "New value", spellcheck: "false" }, draft?.text ?? text);
-  field.addEventListener("input", saveDraft);
-  const write = async (report) => {
-    try {
-      await store.compareAndSwap(key, base, encode(field.value), report, signal);
-    } catch (error) {
-      if (error.status !== 412) throw error;
-      const newest = (await store.read(key, 0, signal)) ?? store.MISSING;
-      error.details = newest.revision
-        ? [" Save again to replace this:", renderDiff(base, newest)]
-        : [" It has been deleted. Save again to create it."];
-      base = newest;
-      saveDraft();
-      throw error;
-    }
-  };
-  const save = async (event) => {
-    event.preventDefault();
-    if (!(await submitForm(form, write))) return;
-    drafts.delete(key);
-    if (!signal.aborted) open({ key });
-  };
-  field.addEventListener("keydown", (event) => {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) form.requestSubmit();
-  });
-  const form = h(
-    "form",
-    { onsubmit: save },
-    field,
-    h(
-      "footer",
-      h("div.soft", { role: "status" }, `Saving requires that the key is still at revision ${number(base.revision)}.`),
-      h("a.button", { href: link({ key }), onclick: () => drafts.delete(key) }, "Cancel"),
-      h("button.main", "Save"),
-    ),
-  );
-  return form;
+  return asText(entry.bytes) === null
+    ? h("p", "This value cannot be edited as text. metastorectl can write any bytes.")
+    : editor(key, entry, renderDiff, signal);
 }
 
-async function remove(key, entry, object) {
-  const effect = isKubernetesObject(object)
+async function remove(key, entry) {
+  const effect = belongsToApiServer(key, entry.bytes)
     ? "This bypasses the API server, so finalizers do not run. Prefer kubectl delete."
     : "Clients that watch this key are notified immediately.";
-  if (
-    !(await openDialog(`Delete ${key}?`, effect, "Delete", null, true, (_, report, closed) =>
-      store.compareAndSwap(key, entry, null, report, closed),
-    ))
-  )
-    return;
+  const work = (_, onProgress) => write("Delete", key, entry, null, onProgress);
+  if (!(await openDialog(`Delete ${shorten(key)}?`, effect, "Delete", null, true, work))) return;
   drafts.delete(key);
   refresh();
 }
 
 export async function create(name) {
+  const draft = drafts.get(name);
   const [field, value] = [
     h("input.key", { name: "key", value: name, required: true, spellcheck: "false" }),
-    h("textarea", { name: "value" }, drafts.get(name)?.text),
+    h("textarea", { name: "value" }, draft?.text),
   ];
-  const write = (_, report, closed) =>
-    store.compareAndSwap(inputKey(field), store.MISSING, encode(value.value), report, closed);
+  const original = draft ? asText(draft.base.bytes) : "";
+  const work = (_, onProgress) =>
+    write("Create", inputKey(field), store.MISSING, encode(restoreLineEnds(original, value.value)), onProgress);
+  const note = draft ? "The value is your unsaved draft." : "";
   if (
-    !(await openDialog("New key", "", "Create", [h("label", "Key", field), h("label", "Value", value)], false, write))
+    !(await openDialog("New key", note, "Create", [h("label", "Key", field), h("label", "Value", value)], false, work))
   )
     return;
   drafts.delete(name);

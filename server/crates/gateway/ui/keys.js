@@ -5,6 +5,7 @@ import {
   FORBIDDEN_MESSAGE,
   enableArrowKeys,
   count,
+  dropParameter,
   updateList,
   gettingStarted,
   prefixOf,
@@ -14,8 +15,11 @@ import {
   number,
   size,
 } from "./elements.js";
+import { errorReporter, withRetries } from "./errors.js";
 import { create, showKey } from "./key.js";
+import { extend, find } from "./search.js";
 import * as store from "./store.js";
+import { readableBy } from "./users.js";
 import { show as watch } from "./watch.js";
 
 const PAGE_SIZE = 100;
@@ -24,6 +28,8 @@ const PREFIXES_MAX = 1000;
 // The delay between refreshes, as a multiple of the last refresh's duration. Limits the load on the
 // member.
 const BACKOFF_FACTOR = 50;
+// A refresh that hung during an outage must not stop the updates for long.
+const BACKOFF_MILLISECONDS_MAX = 60000;
 // Display names for prefixes, such as kubectl's "nodes" for "minions".
 const ALIASES = { "/registry/": "Kubernetes", "/registry/minions/": "nodes" };
 
@@ -32,11 +38,16 @@ export async function show({ main, parameters: initialParameters, signal, status
   const prefixCache = new Map();
   let sort = initialParameters.get("sort") ?? "id";
   let prefix = null;
-  let names = [];
+  // The result of the search: undefined until it is known, and null if permission is denied.
+  let matches;
+  let namesWanted = PAGE_SIZE;
+  let wantsWords = false;
   let shownKey = null;
   // Set while the selected prefix contains no keys. The callback redraws the detail pane when the
   // first key appears.
   let onFirstKey = null;
+  // Set while the detail pane waits for the first result for the selected prefix.
+  let onMatches = null;
   let latestRender = 0;
   let selectionController = new AbortController();
   let searchController = new AbortController();
@@ -48,7 +59,7 @@ export async function show({ main, parameters: initialParameters, signal, status
         value: column,
         onclick: () => {
           sort = column;
-          drawTree().catch(reportError);
+          loadTree();
         },
       },
       title,
@@ -92,6 +103,7 @@ export async function show({ main, parameters: initialParameters, signal, status
     const nodes = await Promise.all(
       prefixes.map(async ({ id, keys, bytes, isEstimate, hasChildren }) => {
         const isOpen = hasChildren && expanded.has(id);
+        const children = isOpen ? await rows(id, level + 1) : [];
         const name = h(
           "span.name",
           id.slice(parent.length, -1).replace(/^\/(?=.)/, ""),
@@ -105,7 +117,8 @@ export async function show({ main, parameters: initialParameters, signal, status
             href: link({ prefix: id }),
             tabindex: -1,
             "aria-level": level,
-            "aria-expanded": hasChildren ? String(isOpen) : null,
+            // A very large prefix can turn out to have no children.
+            "aria-expanded": (isOpen ? children.length : hasChildren) ? String(isOpen) : null,
             "aria-selected": String(id === prefix),
             "--level": level,
           },
@@ -114,7 +127,7 @@ export async function show({ main, parameters: initialParameters, signal, status
           number(keys),
           h("span.share", { "--share": `${(bytes / largest) * 100}%` }, isEstimate && "≈ ", size(bytes)),
         );
-        return [row, isOpen ? await rows(id, level + 1) : []];
+        return [row, children];
       }),
     );
     if (prefixes.length === PREFIXES_MAX)
@@ -137,15 +150,15 @@ export async function show({ main, parameters: initialParameters, signal, status
     for (const head of headers) head.ariaPressed = String(head.value === sort);
   }
 
+  const loadTree = withRetries(drawTree, signal);
+
   function toggle(id, isOpen = !expanded.has(id)) {
     expanded[isOpen ? "add" : "delete"](id);
     prefixCache.delete(id);
     tree.ariaBusy = "true";
-    drawTree()
-      .catch(reportError)
-      .finally(() => {
-        tree.ariaBusy = "false";
-      });
+    loadTree().then(() => {
+      tree.ariaBusy = "false";
+    });
   }
   tree.addEventListener("click", (event) => {
     const row = event.target.closest("a");
@@ -157,47 +170,25 @@ export async function show({ main, parameters: initialParameters, signal, status
     if (/^Arrow(Left|Right)$/.test(key)) toggle(target.id, key === "ArrowRight");
   });
 
-  // Shows the `known` names, and loads further pages until it has `minimum` names or reaches the
-  // end.
-  async function drawNames(known = [], minimum = PAGE_SIZE) {
+  // Repeats the search, or only loads further pages of the `known` result.
+  async function drawNames(known) {
     searchController.abort();
     searchController = new AbortController();
-    const { signal: superseded } = searchController;
+    const superseded = AbortSignal.any([signal, searchController.signal]);
     // Stale results are dimmed during a slow search.
     list.ariaBusy = "true";
     const text = inputKey(search);
-    let isPrefix = !text || text.includes("/");
-    const matching = [...known];
-    let page = null;
     try {
-      do {
-        const fetchPage = () =>
-          store.names(
-            isPrefix ? text : "",
-            isPrefix ? "" : text,
-            matching.at(-1)?.key ?? "",
-            AbortSignal.any([signal, superseded]),
-          );
-        page = await fetchPage().catch((error) => {
-          // A word search reads all keys. If permission is denied, retry with the text as a prefix.
-          if (isPrefix || error.status !== 403) throw error;
-          isPrefix = true;
-          return fetchPage();
-        });
-        matching.push(...page.items);
-      } while (page.items.length === PAGE_SIZE && matching.length < minimum);
-    } catch (error) {
-      if (error.status !== 403) throw error;
-      // The user may have permission for just this key.
-      const entry = text && (await store.read(text, 0, superseded).catch(() => null));
+      const first = known ?? (await find(text, prefix, wantsWords, superseded));
+      const all = first && (await extend(first, namesWanted, superseded));
       superseded.throwIfAborted();
-      if (entry) page = { count: matching.push({ key: text, bytes: entry.bytes.length }) };
+      matches = all;
     } finally {
       if (!superseded.aborted) list.ariaBusy = "false";
     }
-    list.hidden = !page;
-    names = page ? matching : [];
-    const nameStart = isPrefix ? prefixOf(text).length : 0;
+    list.hidden = !matches;
+    const names = matches?.items ?? [];
+    const nameStart = prefixOf(matches?.query.prefix ?? "").length;
     const selectedKey = new URLSearchParams(location.hash.split("?")[1]).get("key");
     const items = names.map(({ key, bytes }) =>
       h(
@@ -219,25 +210,39 @@ export async function show({ main, parameters: initialParameters, signal, status
         ),
       ),
     );
-    if (names.length < page?.count)
+    if (names.length < matches?.count)
       items.push(
         h("li", h("button.quiet", { onclick: () => drawMore().catch(reportError) }, `Show ${PAGE_SIZE} more`)),
       );
+    if (names.length && !matches.query.words && text !== prefix && text && !wantsWords)
+      items.push(h("li", h("button.quiet", { onclick: searchWithinNames }, "Also search within names")));
     updateList(list, items, selectedKey);
-    const summary = page ? count(page.count, "key") : FORBIDDEN_MESSAGE;
+    const summary = matches ? count(matches.count, "key") : FORBIDDEN_MESSAGE;
     // Update only on change, because screen readers announce every update.
     if (total.textContent !== summary) total.textContent = summary;
-    if (names.length) onFirstKey?.();
+    if (onMatches) onMatches();
+    else if (names.length) onFirstKey?.();
   }
+  const loadNames = withRetries(() => drawNames(), signal);
   async function drawMore() {
-    const { length } = names;
-    await drawNames(names, length + PAGE_SIZE);
+    const { length } = matches.items;
+    namesWanted = length + PAGE_SIZE;
+    await drawNames(matches);
+    reportError();
     list.querySelectorAll("a")[length]?.focus();
   }
   let pendingSearch = null;
-  search.addEventListener("input", () => {
-    pendingSearch = drawNames().catch(reportError);
-  });
+  function startSearch(isWithinNames) {
+    wantsWords = isWithinNames;
+    namesWanted = PAGE_SIZE;
+    pendingSearch = loadNames();
+    return pendingSearch;
+  }
+  function searchWithinNames() {
+    startSearch(true);
+    search.focus();
+  }
+  search.addEventListener("input", () => startSearch(false));
   search.addEventListener("keydown", async ({ key }) => {
     if (!/^(ArrowDown|Enter)$/.test(key)) return;
     await pendingSearch;
@@ -252,11 +257,18 @@ export async function show({ main, parameters: initialParameters, signal, status
   );
   const readTree = () => {
     prefixCache.clear();
-    return drawTree();
+    return loadTree();
   };
-  const readNames = () => drawNames([], names.length);
-  const refresh = () => Promise.all([readTree(), readNames()]).catch(reportError);
+  const refresh = () => Promise.all([readTree(), loadNames()]);
   document.addEventListener("refresh", refresh, { signal });
+
+  document.addEventListener(
+    "status",
+    ({ detail }) => {
+      status = detail;
+    },
+    { signal },
+  );
 
   // Reloads a list whenever the store's revision changes.
   function autoRefresh(element, read) {
@@ -281,23 +293,20 @@ export async function show({ main, parameters: initialParameters, signal, status
         )
           return;
         nextRefreshAt = Infinity;
-        try {
-          await read();
-          ({ revision } = detail);
-        } catch (error) {
-          reportError(error);
-        }
+        await read();
+        ({ revision } = detail);
         const end = performance.now();
-        nextRefreshAt = end + BACKOFF_FACTOR * (end - start);
+        nextRefreshAt = end + Math.min(BACKOFF_FACTOR * (end - start), BACKOFF_MILLISECONDS_MAX);
       },
       { signal },
     );
   }
   autoRefresh(tree, readTree);
-  autoRefresh(list, readNames);
+  autoRefresh(list, loadNames);
 
   // Shows a live watch of the prefix while no key is selected.
   function showPrefix(view) {
+    const names = matches.items;
     onFirstKey = names.length ? null : () => showPrefix(view);
     detailPane.replaceChildren(
       ...(names.length
@@ -306,14 +315,14 @@ export async function show({ main, parameters: initialParameters, signal, status
           ? [h("h1", "There are no keys here."), h("p.key", prefix)]
           : gettingStarted(isReadOnly).filter(Boolean)),
     );
-    if (names.length) watch({ ...view, parameters: new URLSearchParams({ prefix }) }).catch(reportError);
-    else store.waitForChange(prefix, view).then(refresh).catch(reportError);
+    if (names.length) watch({ ...view, parameters: new URLSearchParams({ prefix }), isEmbedded: true });
+    else store.waitForChange(prefix, view).then(refresh, view.reportError);
   }
 
   // Lists the key ranges that the user can read. Shown when access to the prefix is denied.
   async function showPermissions(view) {
     detailPane.replaceChildren();
-    const permissions = await (await import("./users.js")).readableBy(user, view.signal).catch(() => []);
+    const permissions = await readableBy(user, view.signal).catch(() => []);
     view.signal.throwIfAborted();
     if (permissions.length)
       detailPane.replaceChildren(
@@ -326,12 +335,14 @@ export async function show({ main, parameters: initialParameters, signal, status
     selectionController.abort();
     selectionController = new AbortController();
     onFirstKey = null;
+    onMatches = null;
+    const selected = AbortSignal.any([signal, selectionController.signal]);
     const view = {
       main: detailPane,
       parameters,
-      signal: AbortSignal.any([signal, selectionController.signal]),
+      signal: selected,
       status,
-      reportError,
+      reportError: errorReporter(selected),
       isReadOnly,
     };
     const key = parameters.get("key");
@@ -348,20 +359,26 @@ export async function show({ main, parameters: initialParameters, signal, status
       search.defaultValue = newPrefix;
       search.value = newPrefix;
       // Not awaited: a large tree loads slowly, and the key can be shown without it.
-      drawTree().catch(reportError);
-      await drawNames();
+      loadTree();
+      matches = undefined;
+      await startSearch(false);
       view.signal.throwIfAborted();
     }
     for (const entry of list.querySelectorAll("a")) entry.ariaCurrent = String(entry.id === key);
     if (parameters.has("find")) search.select();
     if (parameters.has("new") && !isReadOnly && !document.querySelector("dialog[open]"))
-      create(parameters.get("new")).catch(reportError);
+      create(parameters.get("new")).then(() => dropParameter("new"), reportError);
     if (key) {
       showKey(view, key);
       return;
     }
-    if (list.hidden) await showPermissions(view);
-    else showPrefix(view);
+    const showSelection = () => {
+      onMatches = null;
+      if (matches) showPrefix(view);
+      else showPermissions(view).catch(view.reportError);
+    };
+    if (matches === undefined) onMatches = showSelection;
+    else showSelection();
   }
   await navigate(initialParameters);
   return navigate;

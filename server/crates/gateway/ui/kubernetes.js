@@ -1,6 +1,7 @@
 // Decodes objects that kube-apiserver stores as protobuf. kubernetes.txt has the names of their
 // fields.
 
+import { CallError, failConnection } from "./api.js";
 import { asText, toBase64 } from "./bytes.js";
 
 // The first bytes of every value that an API server encodes as protobuf.
@@ -49,7 +50,9 @@ export async function inflate(bytes) {
 
 export async function loadFields() {
   if (messages) return;
-  const text = await (await fetch("./kubernetes.txt")).text();
+  const response = await fetch("./kubernetes.txt").catch(failConnection);
+  if (!response.ok) throw new CallError(response.status, "The names of Kubernetes' fields cannot be loaded.");
+  const text = await response.text().catch(failConnection);
   messages = new Map(
     text.split("\n").map((line) => [line.slice(0, line.indexOf(" ")), line.slice(line.indexOf(" ") + 1).split(" ")]),
   );

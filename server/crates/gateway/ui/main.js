@@ -1,8 +1,10 @@
 // The application shell: navigation, the cluster's status at a glance, the login, and keyboard
 // shortcuts.
 
-import { call, failConnection, isProxied, logIn, logOut, user } from "./api.js";
-import { openDialog, h, table } from "./elements.js";
+import "./actions.js";
+import { call, forgetLogin, isLoggedOutElsewhere, isProxied, logIn, logOut, readSettings, user } from "./api.js";
+import { openDialog, h, setCommandUser, table } from "./elements.js";
+import { errorReporter, withRetries } from "./errors.js";
 import { update } from "./recent.js";
 
 // Each view's module exports `show(view)`, which may return a callback that is invoked when only
@@ -17,34 +19,50 @@ const VIEWS = {
 };
 const LOGIN_SELECTOR = "[aria-label='Log in']";
 const ALARMS = { NOSPACE: "store full", CORRUPT: "data differs" };
-// Polling intervals. The Overview polls most often, so that it reports a failed member within two
-// seconds. Other views only need to update the status badge. `hidden` applies while the browser tab
-// is hidden.
-const INTERVALS_MILLISECONDS = { overview: 1000, others: 5000, hidden: 30000 };
+// Polling intervals. The Overview and Maintenance poll most often, so that they show a failed member
+// or a new leader within two seconds. Other views only need to update the status badge. `hidden`
+// applies while the browser tab is hidden.
+const INTERVALS_MILLISECONDS = { overview: 1000, maintenance: 1000, others: 5000, hidden: 30000 };
 
 const main = document.querySelector("main");
-const errorBanner = document.querySelector("#problem");
 const notice = document.querySelector("#notice");
 const session = document.querySelector("#session");
 const identity = document.querySelector("#identity");
-const settings = fetch("settings.json").then((response) => response.json());
+const reportPollError = errorReporter();
+// View name → its loaded module.
+const modules = new Map();
 let currentView = { controller: new AbortController() };
 let latest = null;
 let timer = 0;
+let pollCount = 0;
+let newestPoll = null;
+let shownAccess = "";
 let previousUser = user;
 // Undefined until it is known.
 let isAuthEnabled;
 // Whether the user closed the login dialog. The dialog reopens when the user switches views.
 let isLoginDismissed = false;
 
-function reportError(error) {
-  if (error?.name === "AbortError") return;
-  if (error?.needsLogin && !isLoginDismissed) {
-    promptLogin(user && "Your session has expired.");
-    return;
-  }
-  errorBanner.hidden = !error;
-  errorBanner.textContent = error?.needsLogin ? "Log in to see this view." : (error?.message ?? "");
+// Closes the dialogs of a view, except those with a text editor.
+function closeDialogs() {
+  for (const dialog of document.querySelectorAll(`dialog:not(${LOGIN_SELECTOR}):not(:has(textarea))`)) dialog.close();
+}
+
+// Removes what the user was allowed to see from the page. The Overview needs no login.
+function concealView() {
+  if (currentView.name === "overview") return;
+  currentView.controller.abort();
+  currentView = { name: currentView.name, controller: currentView.controller };
+  closeDialogs();
+  main.className = "";
+  main.replaceChildren(h("h1", "Log in to see this view."));
+}
+
+function requireLogin() {
+  const reason = user && "Your session has expired.";
+  forgetLogin();
+  concealView();
+  if (!isLoginDismissed) promptLogin(reason);
 }
 
 function renderSession() {
@@ -52,6 +70,8 @@ function renderSession() {
   // A certificate or the proxy's login can name a user too.
   const name = latest?.user ?? user;
   identity.hidden = !name;
+  // A user whom the browser's certificate names may have no password.
+  setCommandUser(user || (isProxied && name) || (latest?.isReady && latest.is_anonymous ? "NAME" : ""));
   for (const [element, text] of [
     [identity, `User: ${name}`],
     [session, user ? "Log out" : name ? "Switch user" : "Log in"],
@@ -72,11 +92,10 @@ async function detectAuthentication() {
 
 async function promptLogin(reason = "") {
   isAuthEnabled = true;
-  logOut();
   renderSession();
   if (document.querySelector(LOGIN_SELECTOR)) return;
   if (latest?.isAvailable === false)
-    reason = "Logging in needs a quorum, which this member cannot reach. The Overview works without a login.";
+    reason ||= "Logging in needs a quorum, which this member cannot reach. The Overview works without a login.";
   const field = (label, name, type) =>
     h(
       "label",
@@ -94,13 +113,13 @@ async function promptLogin(reason = "") {
     "Log in",
     [field("Name", "name", "text"), field("Password", "password", "password")],
     false,
-    ({ name, password }) => logIn(name, password),
+    ({ name, password }) =>
+      logIn(name, password).catch((error) => {
+        throw Object.assign(error, { isOutcomeUnknown: false });
+      }),
   );
   isLoginDismissed = !input;
-  if (isLoginDismissed) {
-    if (currentView.name !== "overview") reportError({ needsLogin: true });
-    return;
-  }
+  if (isLoginDismissed) return;
   // Discard the previous user's unsaved input.
   if (previousUser && previousUser !== input.name) {
     for (const dialog of document.querySelectorAll("dialog")) dialog.close();
@@ -108,12 +127,13 @@ async function promptLogin(reason = "") {
   }
   previousUser = user;
   renderSession();
-  reportError();
   reopen();
 }
 
+// Opens the view again, for another user.
 function reopen() {
-  currentView.name = null;
+  currentView.controller.abort();
+  currentView = { controller: currentView.controller };
   latest = null;
   poll();
 }
@@ -127,58 +147,68 @@ function unavailableReason(name) {
     : "";
 }
 
-async function open() {
-  const [path, query] = location.hash.slice(2).split("?");
-  const name = Object.hasOwn(VIEWS, path) ? path : "overview";
-  const parameters = new URLSearchParams(query);
-  if (currentView.name === name) {
-    const navigate = await currentView.navigate?.catch(() => null);
-    if (navigate) {
-      await navigate(parameters);
-      return;
+async function loadModule(name) {
+  if (modules.has(name)) return modules.get(name);
+  // A browser does not repeat a failed import, so first make sure that the member responds.
+  await readSettings();
+  const module = await VIEWS[name][1]().catch(async (error) => {
+    await readSettings();
+    // The member has come back, and only a reload makes the browser fetch the file again.
+    if (currentView.name === name && !currentView.hasReloaded) {
+      currentView.hasReloaded = true;
+      location.reload();
     }
+    throw new Error("This view cannot be loaded. Reload the page.", { cause: error });
+  });
+  modules.set(name, module);
+  return module;
+}
+
+const currentParameters = () => new URLSearchParams(location.hash.split("?")[1]);
+
+// Shows the view that the address names. Unless `isRebuilt`, a view that is already shown gets only
+// the new parameters.
+async function open(isRebuilt = false) {
+  const [path] = location.hash.slice(2).split("?");
+  const name = Object.hasOwn(VIEWS, path) ? path : "overview";
+  if (currentView.name === name && currentView.navigate && !isRebuilt) {
+    const { navigate, reportError } = currentView;
+    await navigate(currentParameters()).catch(reportError);
+    return;
   }
   currentView.controller.abort();
   const controller = new AbortController();
   const { signal } = controller;
-  currentView = { name, controller };
+  const view = { name, controller, reportError: errorReporter(signal) };
+  currentView = view;
   for (const link of document.querySelectorAll("nav a")) {
     link.ariaCurrent = link.hash === `#/${name}` ? "page" : null;
     if (link.ariaCurrent) link.scrollIntoView({ block: "nearest", inline: "nearest" });
   }
   render();
-  const [{ show }, { readOnly }] = await Promise.all([VIEWS[name][1](), settings]).catch(failConnection);
-  if (signal.aborted) return;
   main.replaceChildren();
   main.className = name;
   main.focus();
   if (unavailableReason(name)) {
-    currentView.needsRetry = true;
+    view.isWaiting = true;
     main.append(h("h1", unavailableReason(name)), h("p", h("a", { href: "#/overview" }, "See what to do")));
     return;
   }
-  currentView.navigate = show({
-    main,
-    parameters,
-    signal,
-    status: latest,
-    isReadOnly: readOnly,
-    user: latest.user ?? user,
-    reportError: (error) => {
-      if (!signal.aborted) reportError(error);
-    },
-  });
-  const opened = currentView;
-  await currentView.navigate.catch((error) => {
-    opened.needsRetry = error.isIndeterminate;
-    throw error;
-  });
-}
-
-function openAndReportErrors() {
-  isLoginDismissed = false;
-  reportError();
-  return open().catch(reportError);
+  await withRetries(async () => {
+    const { show } = await loadModule(name);
+    signal.throwIfAborted();
+    main.replaceChildren();
+    view.navigate = await show({
+      main,
+      parameters: currentParameters(),
+      signal,
+      status: latest,
+      isReadOnly: latest.isReadOnly,
+      user: latest.user ?? user,
+      reportError: view.reportError,
+      refreshStatus: poll,
+    });
+  }, signal)();
 }
 
 // Draws a ring with one arc per member, with a thicker arc for the leader. Also used as the
@@ -228,6 +258,7 @@ function render() {
         !latest.isAvailable &&
         "This member cannot reach a quorum. Keys and values come from its local copy and may be stale.";
   notice.hidden = !text;
+  document.querySelector("#mode").hidden = !latest.isReadOnly;
   if (text && notice.textContent !== text) notice.textContent = text;
   detectAuthentication();
   renderSession();
@@ -264,34 +295,52 @@ function render() {
   brand.replaceChildren(ring(members), h("strong", name), h("span.bad", badge));
 }
 
-async function poll() {
+// Resolves when the page has a status that was requested after this call.
+function poll() {
+  pollCount += 1;
+  newestPoll = pollOnce(pollCount);
+  return newestPoll;
+}
+
+// What decides which data and controls a view has.
+const accessOf = (status) => JSON.stringify([status.user, status.is_anonymous, status.is_admin]);
+
+async function pollOnce(pollNumber) {
   clearTimeout(timer);
+  const hadLogin = Boolean(user);
+  const { status, error } = await update().then(
+    (result) => ({ status: result }),
+    (failure) => ({ error: failure }),
+  );
+  // A slow response must not replace a newer one.
+  if (pollNumber !== pollCount) return newestPoll;
+
   const previous = latest;
-  try {
-    latest = await update();
-    if (previous?.isUnresponsive) reportError();
-  } catch (error) {
-    // The Overview has its own message for an unresponsive member.
-    if (error.needsLogin || !latest || currentView.name !== "overview") reportError(error);
-    // Drop the invalid token, so that polling continues anonymously.
-    if (error.needsLogin) logOut();
-    else latest &&= { ...latest, isUnresponsive: true, isProxyLost: error.isProxyLost };
-  }
-  if (latest && !previous) {
-    await openAndReportErrors();
-    performance.mark("first view");
-  } else if (latest && currentView.needsRetry && !latest.isUnresponsive && !unavailableReason(currentView.name)) {
-    currentView.name = null;
-    openAndReportErrors();
-  } else if (latest && currentView.name) {
+  if (status) latest = status;
+  else if (!error.needsLogin) latest &&= { ...latest, isUnresponsive: true, isProxyLost: error.isProxyLost };
+  // The Overview has its own message for an unresponsive member.
+  reportPollError(latest?.isUnresponsive && currentView.name === "overview" && !error.needsLogin ? undefined : error);
+
+  // A member that is not ready treats everybody as anonymous.
+  const hasOtherAccess = status?.isReady && accessOf(status) !== shownAccess;
+  if (hasOtherAccess) shownAccess = accessOf(status);
+  if (status && !previous) {
+    open(true).then(() => performance.mark("first view"));
+  } else if (status && status.isReadOnly !== previous.isReadOnly) {
+    closeDialogs();
+    open(true);
+  } else if (status && (hasOtherAccess || currentView.isWaiting) && !unavailableReason(currentView.name)) {
+    open(true);
+  } else if (latest) {
     render();
     document.dispatchEvent(new CustomEvent("status", { detail: latest }));
   }
-  clearTimeout(timer);
-  timer = setTimeout(
-    poll,
-    INTERVALS_MILLISECONDS[document.hidden ? "hidden" : currentView.name === "overview" ? "overview" : "others"],
-  );
+
+  const interval =
+    INTERVALS_MILLISECONDS[document.hidden ? "hidden" : currentView.name] ?? INTERVALS_MILLISECONDS.others;
+  // If the token was dropped, continue anonymously at once.
+  timer = setTimeout(poll, hadLogin && !user ? 0 : interval);
+  return undefined;
 }
 
 const SHORTCUTS = {
@@ -355,20 +404,30 @@ session.addEventListener("click", () => {
     return;
   }
   logOut();
-  // Discard the data that is shown, and any unsaved input.
+  // The user can refuse the reload, which discards any unsaved input.
+  concealView();
   location.reload();
 });
+for (const name of ["storage", "pageshow"])
+  window.addEventListener(name, () => {
+    if (!isLoggedOutElsewhere()) return;
+    forgetLogin();
+    concealView();
+    reopen();
+  });
+document.addEventListener("unauthenticated", requireLogin);
 document
   .querySelector("nav")
   .append(...Object.entries(VIEWS).map(([name, [title]]) => h("a", { href: `#/${name}` }, title)));
 window.addEventListener("hashchange", () => {
-  // Closes the previous view's dialogs, except the login and those with a text editor.
-  for (const dialog of document.querySelectorAll(`dialog:not(${LOGIN_SELECTOR}):not(:has(textarea))`)) dialog.close();
+  closeDialogs();
   const wasLoginDismissed = isLoginDismissed;
   isLoginDismissed = false;
-  if (latest) openAndReportErrors();
-  // The Overview must not wait for the previous view's longer polling interval.
-  if (wasLoginDismissed || (latest && location.hash === "#/overview")) poll();
+  if (!latest) return;
+  const previousName = currentView.name;
+  open();
+  // A view must not wait for the previous view's longer polling interval.
+  if (wasLoginDismissed || (currentView.name !== previousName && currentView.name in INTERVALS_MILLISECONDS)) poll();
 });
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden && latest) poll();

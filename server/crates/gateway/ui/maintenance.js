@@ -1,17 +1,20 @@
 // Maintenance actions. A confirmation dialog shows each action's purpose, duration and impact on
 // clients.
 
-import { call, stream } from "./api.js";
+import { isRunning, perform } from "./actions.js";
+import { WRITE_TIMEOUT_MILLISECONDS, call, stream } from "./api.js";
 import { fromBase64 } from "./bytes.js";
-import { openDialog, command, duration, h, size, steps, table } from "./elements.js";
-import { ANONYMOUS_VERDICT, memberLinks, problems } from "./overview.js";
-import { revisionBefore } from "./recent.js";
+import { openDialog, command, dropParameter, duration, h, size, steps, table } from "./elements.js";
+import { ANONYMOUS_VERDICT, memberLinks, names, problems } from "./overview.js";
+import { requestedRemovals, revisionBefore } from "./recent.js";
 
 // A rough estimate. The real speed depends on the disk and the network.
 const SNAPSHOT_BYTES_PER_SECOND = 200 * 2 ** 20;
 const RETENTION_SECONDS = { "the last 15 minutes": 885, "the last 5 minutes": 300, "only current values": 0 };
 const ALL_MEMBERS = "all, one at a time";
 const decimalId = (id) => BigInt(`0x${id}`).toString();
+// Without a timeout, the outcome would never be reported if the member hangs.
+const send = (path, message) => call(path, message, AbortSignal.timeout(WRITE_TIMEOUT_MILLISECONDS));
 
 async function download(report, signal) {
   const parts = [];
@@ -19,18 +22,58 @@ async function download(report, signal) {
   for await (const { blob } of stream("maintenance/snapshot", {}, signal)) {
     parts.push(fromBase64(blob));
     bytes += parts.at(-1).length;
-    report(`Download a snapshot: ${size(bytes)} …`);
+    report(size(bytes));
   }
   const url = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
   h("a", { href: url, download: "snapshot.db" }).click();
   URL.revokeObjectURL(url);
 }
 
-export async function show({ main, parameters, signal, reportError, status, isReadOnly }) {
+async function compact(period) {
+  // To keep only current values, fetch the current revision: the polled status is a second old.
+  const revision = RETENTION_SECONDS[period]
+    ? String(revisionBefore(RETENTION_SECONDS[period]))
+    : await send("maintenance/status").then(
+        ({ header }) => header.revision,
+        (error) => {
+          throw Object.assign(error, { isOutcomeUnknown: false });
+        },
+      );
+  try {
+    await send("kv/compaction", { revision });
+    return "";
+  } catch (error) {
+    if (!error.reason?.includes("has been compacted")) throw error;
+    return "The history was already compacted that far, so nothing was deleted.";
+  }
+}
+
+// Defragments the members that respond. Fails if that leaves any of them out.
+async function defragment(members, report) {
+  const done = [];
+  const progress = () => (done.length ? ` Defragmented: ${names(done)}.` : "");
+  for (const member of members.filter(({ isUp }) => isUp)) {
+    report(member.name);
+    await call("maintenance/defragment", { member: decimalId(member.id) }).catch((error) => {
+      throw Object.assign(error, { message: `${member.name}: ${error.message}${progress()}` });
+    });
+    done.push(member);
+  }
+  const skipped = members.filter(({ isUp }) => !isUp);
+  if (skipped.length) throw new Error(`Skipped for lack of a response: ${names(skipped)}.${progress()}`);
+}
+
+async function removeMember(id) {
+  requestedRemovals.add(id);
+  await send("cluster/member/remove", { ID: decimalId(id) }).catch((error) => {
+    if (!error.isOutcomeUnknown) requestedRemovals.delete(id);
+    throw error;
+  });
+}
+
+export async function show({ main, parameters, signal, reportError, status, isReadOnly, refreshStatus }) {
   const statusLine = h("p", { role: "status" });
-  let actionStatus = "";
-  // Shows the status of the last action. If no action is running, also shows the cluster's worst
-  // problem.
+  // Shows the cluster's worst problem.
   function renderState() {
     const [problem] = problems(status);
     const advice = problem
@@ -38,14 +81,19 @@ export async function show({ main, parameters, signal, reportError, status, isRe
       : status.is_anonymous
         ? ANONYMOUS_VERDICT
         : "No action is needed.";
-    const next = h("p", actionStatus, " ", !actionStatus.endsWith("…") && advice);
+    const next = h("p", advice);
     if (statusLine.textContent !== next.textContent) statusLine.replaceChildren(...next.childNodes);
   }
-  const report = (text) => {
-    actionStatus = text;
-    renderState();
-  };
-  // Returns the actions that apply to this cluster now. `run` receives the choices from the dialog.
+  async function transferLeadership(target) {
+    // There may have been an election while the dialog was open.
+    const leader = status.members.find(({ role }) => role === "leader");
+    if (!leader) throw new Error("This member has no leader. Try again in a few seconds.");
+    await send("maintenance/transfer-leadership", { member: decimalId(leader.id), targetID: decimalId(target) });
+    // The next dialog must name the new leader.
+    await refreshStatus();
+  }
+  // Returns the actions that apply to this cluster now. `run` receives the choices from the dialog,
+  // followed by the arguments of `perform`.
   function tasks() {
     const { members, alarms } = status;
     const [down, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));
@@ -105,7 +153,8 @@ export async function show({ main, parameters, signal, reportError, status, isRe
           estimate: `about ${duration(Math.max(1, local.size / SNAPSHOT_BYTES_PER_SECOND))}`,
           effect: "None",
           action: "Download",
-          run: () => download(report, signal),
+          isRead: true,
+          run: (_, report, stopped) => download(report, stopped),
         },
       ...(isReadOnly || !status.is_admin || !status.isReady
         ? []
@@ -118,14 +167,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               effect: "Old revisions cannot be read",
               action: "Compact",
               field: dropdown("Keep", "retention", retention),
-              run: async ({ retention: period }) => {
-                // To keep only current values, fetch the current revision: the polled status is a
-                // few seconds old.
-                const revision = RETENTION_SECONDS[period]
-                  ? String(revisionBefore(RETENTION_SECONDS[period]))
-                  : (await call("maintenance/status")).header.revision;
-                await call("kv/compaction", { revision });
-              },
+              run: ({ retention: period }) => compact(period),
             },
             alarmType && {
               id: "alarm",
@@ -138,12 +180,10 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               effect: alarmsToDisarm.length < alarms.length ? "Another alarm still blocks writes" : "Writes work again",
               action: "Disarm",
               isDangerous: alarmType === "CORRUPT",
-              run: () =>
-                Promise.all(
-                  alarmsToDisarm.map(({ type, member }) =>
-                    call("maintenance/alarm", { action: "DEACTIVATE", alarm: type, memberID: decimalId(member) }),
-                  ),
-                ),
+              run: async () => {
+                for (const { type, member } of alarmsToDisarm)
+                  await send("maintenance/alarm", { action: "DEACTIVATE", alarm: type, memberID: decimalId(member) });
+              },
             },
             {
               id: "defragment",
@@ -157,12 +197,11 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                 ...up.filter((member) => member !== local),
                 ...(up.length > 1 ? [ALL_MEMBERS] : []),
               ]),
-              run: async ({ member: target }) => {
-                for (const { id, name } of up.filter((member) => target === ALL_MEMBERS || member.id === target)) {
-                  report(`Defragment ${name} …`);
-                  await call("maintenance/defragment", { member: decimalId(id) });
-                }
-              },
+              run: ({ member: target }, report) =>
+                defragment(
+                  status.members.filter(({ id }) => target === ALL_MEMBERS || id === target),
+                  report,
+                ),
             },
             followers.length > 0 &&
               leader && {
@@ -173,11 +212,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                 effect: "Writes pause briefly",
                 action: "Transfer",
                 field: dropdown("New leader", "target", followers),
-                run: ({ target }) =>
-                  call("maintenance/transfer-leadership", {
-                    member: decimalId(leader.id),
-                    targetID: decimalId(target),
-                  }),
+                run: ({ target }) => transferLeadership(target),
               },
             leader &&
               members.length > 1 && {
@@ -195,12 +230,12 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                     name: isUp ? name : `${name} (${isStarted ? "no response" : "not started yet"})`,
                   })),
                 ]),
-                run: ({ member }) => call("cluster/member/remove", { ID: decimalId(member) }),
+                run: ({ member }) => removeMember(member),
               },
           ]),
     ].filter(Boolean);
   }
-  async function start({ title, text, estimate, effect, action, field, run, isDangerous }) {
+  async function start({ title, text, estimate, effect, action, field, run, isDangerous, isRead }) {
     const input = await openDialog(
       title,
       text,
@@ -208,23 +243,18 @@ export async function show({ main, parameters, signal, reportError, status, isRe
       [field, h("p.soft", `Duration: ${estimate}. Impact on clients: ${effect.toLowerCase()}.`)],
       isDangerous,
     );
+    if (!signal.aborted) dropParameter("open");
     if (!input || !run) return;
-    const begin = performance.now();
-    report(`${title} …`);
-    try {
-      await run(input);
-      report(`${title}: done in ${duration((performance.now() - begin) / 1000)}.`);
-    } catch (error) {
-      report(`${title}: failed.`);
-      reportError(error);
-    }
+    // `perform` has reported the error.
+    await perform(title, (...rest) => run(input, ...rest), { isRead }).catch(() => {});
   }
   const list = h("div");
   const render = () => {
+    const available = tasks();
     const next = table(
       "Tasks",
       ["Task", "Duration", "Impact on clients", ""],
-      tasks().map((task) => [
+      available.map((task) => [
         [h("strong", task.title), h("p.soft", task.text)],
         task.estimate,
         task.effect,
@@ -235,8 +265,15 @@ export async function show({ main, parameters, signal, reportError, status, isRe
         ),
       ]),
     );
-    const content = status.is_admin ? next : h("p", "Maintenance requires a user with the root role.");
+    const restriction = !status.isReady
+      ? "This member runs no maintenance until it has caught up."
+      : !status.is_admin
+        ? "Maintenance requires a user with the root role."
+        : isReadOnly && "This web UI is read-only. Use metastorectl for the other tasks.";
+    const content = h("div", available.length > 0 && next, restriction && h("p.tools", restriction));
     if (list.textContent !== content.textContent) list.replaceChildren(content);
+    for (const [index, button] of list.querySelectorAll("button").entries())
+      button.disabled = isRunning(available[index].title);
     renderState();
   };
   render();
@@ -249,6 +286,8 @@ export async function show({ main, parameters, signal, reportError, status, isRe
     },
     { signal },
   );
+  document.addEventListener("actionchange", render, { signal });
   const requested = tasks().find(({ id }) => id === parameters.get("open"));
   if (requested) start(requested).catch(reportError);
+  else dropParameter("open");
 }

@@ -19,10 +19,28 @@ import {
   time,
 } from "./elements.js";
 import { LEFT, firstSampleIndex, plot } from "./plot.js";
+import { requestedRemovals } from "./recent.js";
 
 const EVENTS_SHOWN = 5;
-const names = (members) => new Intl.ListFormat("en").format(members.map(({ name }) => name));
-const taskLink = (id, text) => h("a", { href: `#/maintenance?open=${id}` }, text);
+export const names = (members) => new Intl.ListFormat("en").format(members.map(({ name }) => name));
+// The default of --max-request-bytes.
+const REQUEST_BYTES_MAX = 1.5 * 2 ** 20;
+// A read-only web UI does not have these tasks, and shows their commands instead.
+const TASK_COMMANDS = {
+  compact: "metastorectl compaction REVISION",
+  alarm: "metastorectl alarm disarm",
+  remove: "metastorectl member remove ID",
+};
+const taskLink = (id, text) => h("a", { href: `#/maintenance?open=${id}`, "data-task": id }, text);
+const spaceSteps = () => [
+  ["Delete old versions of keys.", taskLink("compact", "Compact the history")],
+  [
+    "See what fills the store.",
+    h("a", { href: "#/keys?sort=bytes" }, "Show prefixes by size"),
+    command("metastorectl usage"),
+  ],
+  ["Allow writes again.", taskLink("alarm", "Disarm the alarm")],
+];
 
 // Returns the step for restarting a member. Operator-managed members have the address
 // POD.SERVICE.NAMESPACE.svc.
@@ -62,6 +80,19 @@ const RULES = [
       `The proxy on your machine stopped at ${time(now, false)}.`,
       "This says nothing about the cluster. This page shows the last known state.",
       [["Close this tab. Run metastorectl ui or kubectl metastore ui again, and open the new URL."]],
+    ],
+  ({ isUnresponsive, has_joined: hasJoined, local, members }) =>
+    (isUnresponsive || !hasJoined) &&
+    requestedRemovals.has(local.id) && [
+      "warn",
+      `${local.name} has stopped serving, after you asked to remove it.`,
+      "A removed member exits, and cannot rejoin with its data. This page shows the last known state.",
+      [
+        [
+          `On another member, check that ${local.name} is no longer listed:`,
+          ...memberLinks(members.filter((member) => member !== local)),
+        ],
+      ],
     ],
   ({ isUnresponsive, now, local, up }) =>
     isUnresponsive && [
@@ -162,30 +193,27 @@ const RULES = [
         ["Allow writes again.", taskLink("alarm", "Disarm the alarm")],
       ],
     ],
-  ({ isOutOfSpace, up, fullDisks, used, quota }) =>
-    isOutOfSpace &&
-    !fullDisks.length &&
-    !up.some(isNearQuota) && [
+  // One large write raises the alarm while the store is well below its quota.
+  ({ isOutOfSpace, sizeAtAlarm, up, fullDisks, used, quota }) => {
+    if (!isOutOfSpace || fullDisks.length || up.some(isNearQuota)) return false;
+    const room = Math.min(...up.map((member) => (member.quota ? member.quota - member.size : Infinity)));
+    const hasRoomAgain = used < sizeAtAlarm && room > REQUEST_BYTES_MAX;
+    const usage = `uses ${size(used)}${quota ? ` of ${size(quota)}` : ""}.`;
+    const limit = room < Infinity ? ` Writing more than ${size(room)} raises the alarm again.` : "";
+    return [
       "bad",
       "Writes are rejected until the NOSPACE alarm is disarmed.",
-      `The store has room again: it uses ${size(used)}${quota ? ` of ${size(quota)}` : ""}.`,
-      [["Allow writes again.", taskLink("alarm", "Disarm the alarm")]],
-    ],
+      hasRoomAgain ? `The store has room again: it ${usage}` : `The store ${usage}${limit}`,
+      spaceSteps().slice(hasRoomAgain ? -1 : 0),
+    ];
+  },
   ({ isOutOfSpace, up, fullDisks, quota }) =>
     isOutOfSpace &&
     (fullDisks.length > 0 || up.some(isNearQuota)) && [
       "bad",
       "The store is full, and writes are rejected.",
       `Its quota is ${size(quota)}. Reads and deletions still work.`,
-      [
-        ["Delete old versions of keys.", taskLink("compact", "Compact the history")],
-        [
-          "See what fills the store.",
-          h("a", { href: "#/keys?sort=bytes" }, "Show prefixes by size"),
-          command("metastorectl usage"),
-        ],
-        ["Allow writes again.", taskLink("alarm", "Disarm the alarm")],
-      ],
+      spaceSteps(),
     ],
   ({ stall }) =>
     stall && [
@@ -292,9 +320,8 @@ export function problems(status) {
   const { members, hasQuorum, isUnresponsive } = status;
   const [down, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));
   const [unstarted, stopped] = [false, true].map((isStarted) => down.filter((peer) => peer.isStarted === isStarted));
-  const local = up.find(({ id }) => id === status.member);
+  const local = members.find(({ id }) => id === status.member);
   const { size: used, quota } = local;
-  const isOutOfSpace = status.alarms.some(({ type }) => type === "NOSPACE");
   const fullDisks = up.filter((member) => !hasFreeSpace(member));
   return RULES.map((rule) =>
     rule({
@@ -308,7 +335,6 @@ export function problems(status) {
       used,
       quota,
       fullDisks,
-      isOutOfSpace,
     }),
   )
     .filter(Boolean)
@@ -485,6 +511,8 @@ export async function show({ main, signal, status, isReadOnly }) {
 
   function render() {
     const next = h("div", healthSummary(status, isReadOnly));
+    for (const task of isReadOnly ? next.querySelectorAll("[data-task]") : [])
+      if (TASK_COMMANDS[task.dataset.task]) task.replaceWith(command(TASK_COMMANDS[task.dataset.task]));
     // Update only on change, because screen readers announce every update.
     if (summary.textContent !== next.textContent) summary.replaceChildren(...next.childNodes);
     patch(

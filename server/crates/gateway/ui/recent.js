@@ -1,6 +1,6 @@
 // The cluster's status, and its members' measurements and events of the last 15 minutes.
 
-import { read } from "./api.js";
+import { read, readSettings } from "./api.js";
 
 const WINDOW_SECONDS = 900;
 // Time between two measurements of a member.
@@ -22,6 +22,14 @@ let lastPolled = -Infinity;
 let wasAnonymous = false;
 // Whether this member had a leader and a quorum at the last poll, which linearizable reads need.
 export let isAvailable = true;
+// The member's settings, and when the process that they came from was started. A restart may change
+// them.
+let settings = null;
+let startedAt = 0;
+// The most that the store has used since the NOSPACE alarm was raised, as far as this page has seen.
+let sizeAtAlarm = 0;
+// The IDs of the members whose removal this page has requested, unless it is known to have failed.
+export const requestedRemovals = new Set();
 
 const toRow = ([, requests, median, p99, sync, size, watchers, cpu, revision]) => ({
   requests,
@@ -125,12 +133,26 @@ export async function update() {
   // The first request fetches all measurements, later ones only the new ones.
   const seconds = Math.ceil((performance.now() - lastPolled) / 1000) + 2 * STEP_SECONDS;
   const query = seconds < WINDOW_SECONDS ? `&seconds=${seconds}` : "";
-  const response = await read(`cluster/member/list?view=recent${query}`, AbortSignal.timeout(TIMEOUT_MILLISECONDS));
+  const response = await read(
+    `cluster/member/list?view=recent${query}`,
+    AbortSignal.timeout(TIMEOUT_MILLISECONDS),
+  ).catch((error) => {
+    settings = null;
+    throw error;
+  });
   // After a login, the next request fetches the other members' earlier samples, too.
   lastPolled = wasAnonymous && !response.is_anonymous ? -Infinity : performance.now();
+  // Events name members and keys, which an anonymous client may not see.
+  if (response.is_anonymous) events.clear();
   wasAnonymous = response.is_anonymous;
   const members = response.members.sort((a, b) => (sortKey(a) < sortKey(b) ? -1 : 1));
   const local = members.find(({ id }) => id === response.member).recent;
+  // The uptime is in whole seconds.
+  const hasRestarted = Math.abs(local.time - local.uptime_seconds - startedAt) > 1.5;
+  if (!settings || hasRestarted) settings = await readSettings();
+  startedAt = local.time - local.uptime_seconds;
+  const isOutOfSpace = response.alarms.some(({ alarm }) => alarm === "NOSPACE");
+  sizeAtAlarm = isOutOfSpace ? Math.max(sizeAtAlarm, local.bytes_in_use) : 0;
   // The clocks of the members may differ.
   const clockOffsets = new Map(members.map(({ id, recent }) => [id, local.time - (recent?.time ?? local.time)]));
   const rows = members.map(({ id, recent }) => series(id, recent?.measurements ?? [], recent?.time ?? local.time));
@@ -142,6 +164,9 @@ export async function update() {
   return {
     ...response,
     isAvailable,
+    isReadOnly: settings.readOnly,
+    isOutOfSpace,
+    sizeAtAlarm,
     isReady: local.is_ready,
     revisionsBehind:
       Math.max(0, ...members.map(({ recent }) => recent?.mirror_source_revision ?? 0)) - response.revision,

@@ -1,14 +1,13 @@
 // Reads, writes and watches keys. Keys are passed as strings, escaped by `show` in bytes.js.
 
-import { CallError, call, read as get, stream } from "./api.js";
+import { CallError, WRITE_TIMEOUT_MILLISECONDS, call, read as get, stream } from "./api.js";
 import { prefixEnd, fromBase64, percentDecode, bytesEqual, parse, show, toBase64, percentEncode } from "./bytes.js";
+import { shorten } from "./elements.js";
 import { isAvailable } from "./recent.js";
 
 const RETRY_MILLISECONDS = 1000;
 // After this time, a linearizable read falls back to the member's local copy.
 const READ_TIMEOUT_MILLISECONDS = 3000;
-// Longer than a member's own request timeout.
-const WRITE_TIMEOUT_MILLISECONDS = 15000;
 // The state of a key that does not exist.
 export const MISSING = { bytes: new Uint8Array(), revision: 0n, version: 0, lease: "0" };
 const encodeKey = (key) => toBase64(parse(key));
@@ -45,7 +44,10 @@ export const toVersion = (kv) =>
 // Reads a key at a revision (0 for the latest). Returns null if it does not exist. `isStale` is set
 // if the latest value came from a serializable read. Past revisions are immutable, so they always
 // use a serializable read.
-export async function read(key, revision, signal) {
+export const read = async (key, revision, signal) => (await lookUp(key, revision, signal)).entry;
+
+// Like `read`, but also returns the store's revision, from which a watch misses no change.
+export async function lookUp(key, revision, signal) {
   const request = { key: encodeKey(key), revision: String(revision) };
   const linearizable =
     !revision &&
@@ -56,22 +58,22 @@ export async function read(key, revision, signal) {
       },
     ));
   const { header, kvs } = linearizable || (await call("kv/range", { ...request, serializable: true }, signal));
-  return kvs?.[0]
-    ? { ...toVersion(kvs[0]), storeRevision: BigInt(header.revision), isStale: !revision && !linearizable }
-    : null;
+  const isStale = !revision && !linearizable;
+  return { entry: kvs?.[0] ? { ...toVersion(kvs[0]), isStale } : null, storeRevision: BigInt(header.revision) };
 }
 
 // Returns a deleted key's last version and its deletion revision (`deleted`), or null if no
-// deletion is in the history.
-export async function readDeleted(key, signal) {
-  const { revision: deleted } = await get(`kv/range?view=deletion&key=${percentEncode(parse(key))}`, signal);
+// deletion is in the history. With `before`, looks for a deletion before that revision.
+export async function readDeleted(key, before, signal) {
+  const query = `key=${percentEncode(parse(key))}${before ? `&before=${before}` : ""}`;
+  const { revision: deleted } = await get(`kv/range?view=deletion&${query}`, signal);
   return deleted && { ...(await read(key, deleted - 1, signal)), deleted };
 }
 
 // Reads a key through the Raft log, retrying until the cluster responds. A plain read could
 // overtake an unacknowledged write. Only transactions that contain a write go through the log, so
 // the request includes a delete whose condition never holds.
-async function readAfterBarrier(encodedKey, signal) {
+async function readAfterBarrier(encodedKey) {
   const compare = [{ key: encodedKey, target: "VERSION", result: "LESS", version: "0" }];
   const request = {
     compare,
@@ -80,29 +82,25 @@ async function readAfterBarrier(encodedKey, signal) {
   };
   for (;;) {
     try {
-      const { responses } = await call(
-        "kv/txn",
-        request,
-        AbortSignal.any([signal, AbortSignal.timeout(WRITE_TIMEOUT_MILLISECONDS)]),
-      );
+      const { responses } = await call("kv/txn", request, AbortSignal.timeout(WRITE_TIMEOUT_MILLISECONDS));
       return toVersion(responses[0].response_range.kvs?.[0]) ?? MISSING;
     } catch (error) {
-      if (!error.isIndeterminate) throw error;
+      if (!error.isIndeterminate) throw Object.assign(error, { isOutcomeUnknown: true });
     }
-    await waitBeforeRetry(signal);
+    await waitBeforeRetry();
   }
 }
 
 // Puts a key with the lease `expected.lease`, or deletes the key if `bytes` is null. Throws if the
 // key's mod revision is no longer `expected.revision`. If the outcome is unknown, notifies the user
 // through `report` and waits until it is known.
-export async function compareAndSwap(key, expected, bytes, report, signal) {
+export async function compareAndSwap(key, expected, bytes, report) {
   const encodedKey = encodeKey(key);
   const compare = [{ key: encodedKey, target: "MOD", result: "EQUAL", mod_revision: String(expected.revision) }];
   const operation = bytes
     ? { request_put: { key: encodedKey, value: toBase64(bytes), lease: expected.lease } }
     : { request_delete_range: { key: encodedKey } };
-  const conflict = expected.revision ? "Another client changed this key." : `${key} already exists.`;
+  const conflict = expected.revision ? "Another client changed this key." : `${shorten(key)} already exists.`;
   try {
     const { succeeded } = await call(
       "kv/txn",
@@ -115,12 +113,13 @@ export async function compareAndSwap(key, expected, bytes, report, signal) {
     if (!error.isIndeterminate) throw error;
   }
   report(
-    "The cluster did not confirm this change, but may still apply it. The result appears here when the cluster responds again.",
+    "The outcome is unknown. The cluster did not confirm this change, but may still apply it. The result appears here when the cluster responds again.",
   );
-  const { revision, bytes: newest } = await readAfterBarrier(encodedKey, signal);
-  if (revision === expected.revision) throw new CallError(503, "Nothing was written. Try again.");
+  const { revision, bytes: newest } = await readAfterBarrier(encodedKey);
+  if (revision === expected.revision) throw new Error("Nothing was written. Try again.");
   if (bytes ? revision && bytesEqual(newest, bytes) : !revision) return;
-  throw new CallError(412, `${conflict} Check the key's history to see whether your change was applied first.`);
+  const message = `${conflict} Its history shows whether your change was applied first.`;
+  throw Object.assign(new CallError(412, message), { isOutcomeUnknown: true });
 }
 
 function toChange({ type, kv, prev_kv: before }) {
@@ -132,7 +131,7 @@ async function waitBeforeRetry(signal) {
   await new Promise((resolve) => {
     setTimeout(resolve, RETRY_MILLISECONDS);
   });
-  signal.throwIfAborted();
+  signal?.throwIfAborted();
 }
 
 // Waits until a key with this prefix changes.

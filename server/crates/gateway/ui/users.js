@@ -3,6 +3,7 @@
 import { call } from "./api.js";
 import { encode, prefixEnd, fromBase64, show as formatKey } from "./bytes.js";
 import { count, h, link, steps, table } from "./elements.js";
+import { withRetries } from "./errors.js";
 
 const VERBS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 const FULL_ACCESS = { verb: "read and write", keys: "all keys", includes: () => true };
@@ -45,11 +46,34 @@ export async function readableBy(name, signal) {
   return responses.flatMap(({ perm = [] }) => perm.map(permission)).filter(({ canRead }) => canRead);
 }
 
-export async function show({ main, signal, isReadOnly, user }) {
+export async function show(view) {
+  const { signal } = view;
+  // The field outlives a reload, which keeps what the user has typed.
+  const key = h("input.key", {
+    type: "search",
+    placeholder: "/registry/secrets/",
+    spellcheck: "false",
+    autocapitalize: "off",
+  });
+  const load = withRetries(() => draw(view, key), signal);
+  let revision = view.status.auth_revision;
+  document.addEventListener(
+    "status",
+    ({ detail }) => {
+      if (!detail.auth_revision || detail.auth_revision === revision) return;
+      revision = detail.auth_revision;
+      load();
+    },
+    { signal },
+  );
+  await load();
+}
+
+async function draw({ main, signal, isReadOnly, user }, key) {
   const read = (path, message = {}) => call(`auth/${path}`, message, signal);
   const { enabled } = await read("status");
   if (!enabled) {
-    main.append(
+    main.replaceChildren(
       h("h1", "Every client can read and write all keys."),
       h("p", "Authentication is off. To turn it on, create the user root first:"),
       steps(["metastorectl user add root", "metastorectl user grant-role root root", "metastorectl auth enable"]),
@@ -73,12 +97,6 @@ export async function show({ main, signal, isReadOnly, user }) {
     ...roles.map((role, index) => [role, (roleDetails[index].perm ?? []).map(permission)]),
     ["root", [FULL_ACCESS]],
   ]);
-  const key = h("input.key", {
-    type: "search",
-    placeholder: "/registry/secrets/",
-    spellcheck: "false",
-    autocapitalize: "off",
-  });
   const result = h("div");
   const list = (grants) =>
     h(
@@ -104,9 +122,10 @@ export async function show({ main, signal, isReadOnly, user }) {
       ),
     );
   }
-  key.addEventListener("input", render);
+  key.oninput = render;
   render();
-  main.append(
+  const hadFocus = document.activeElement === key;
+  main.replaceChildren(
     h(
       "h1",
       isRoot ? `${count(users.length, "user")} ${users.length === 1 ? "has" : "have"} access.` : `You are ${user}.`,
@@ -129,6 +148,7 @@ export async function show({ main, signal, isReadOnly, user }) {
       ),
     ),
   );
+  if (hadFocus) key.focus();
   if (isReadOnly || !isRoot) return;
   main.append(
     h("h2", "Add a user with write access to a prefix"),

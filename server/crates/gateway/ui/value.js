@@ -16,11 +16,10 @@ const SUMMARY_LENGTH_MAX = 160;
 const DEPTH_MAX = 100;
 const INDENTATION_MAX = 2000000;
 const PATH_LENGTH_MAX = 2000;
-// Whether a changed field is a version counter or a timestamp. Such fields change even in updates
-// that are only heartbeats, such as the renewal of a Kubernetes Lease.
-export const isBookkeeping = ([path, old, next]) =>
-  /[gG]eneration$|resourceVersion$/.test(path) ||
-  (/((\b|_)t|T)ime(stamp)?$/.test(path) && [old, next].every((value) => /^"?(\d{4}-\d\d|\d{10})/.test(value)));
+// The version counters and timestamps of a Kubernetes object. They change even in updates that are
+// only heartbeats.
+const BOOKKEEPING =
+  /^\.(metadata\.(generation|resourceVersion)|status\.(.+\.)?(observedGeneration|last(Heartbeat|Probe|Update|Transition)Time))$/;
 // Values above this size are summarized without a field-level diff.
 const SUMMARY_BYTES_MAX = 262144;
 const isNested = (value) => value !== null && typeof value === "object" && !(value instanceof RawNumber);
@@ -79,8 +78,35 @@ function decode(bytes) {
   }
 }
 
-export const isKubernetesObject = (object) =>
-  [object?.kind, object?.metadata?.name].every((text) => typeof text === "string");
+// Whether a parsed value has the form of a Kubernetes object, whoever wrote it.
+export const isManifest = (object) =>
+  [object?.apiVersion, object?.kind].every((text) => typeof text === "string") && isNested(object.metadata);
+// Returns the name of a Kubernetes object. Some internal objects of the API server have none.
+export const nameOf = (object) =>
+  isManifest(object) && typeof object.metadata.name === "string" ? object.metadata.name : "";
+export const isSecret = (object) => object?.apiVersion === "v1" && object.kind === "Secret";
+
+// Whether an API server stores this value, as opposed to a user who keeps a manifest in a key.
+export function belongsToApiServer(key, bytes) {
+  const object = parse(bytes);
+  if (!isManifest(object)) return false;
+  if (isKubernetes(content(bytes)) || key.startsWith("/registry/")) return true;
+  // Under another --etcd-prefix, the traces are a UID and the missing resource version.
+  const { uid, resourceVersion } = object.metadata;
+  return key.endsWith(`/${nameOf(object)}`) && Boolean(uid) && !resourceVersion;
+}
+
+const isBookkeeping = (object, [path]) =>
+  isManifest(object) &&
+  (BOOKKEEPING.test(path) || (path === ".spec.renewTime" && object.apiVersion.startsWith("coordination.k8s.io/")));
+
+// Whether an API server's write changed nothing, or only bookkeeping fields.
+export function isHeartbeat(key, before, after) {
+  const diff = changes(before, after);
+  if (!diff || !belongsToApiServer(key, after)) return false;
+  const object = parse(after);
+  return diff.length ? diff.every((change) => isBookkeeping(object, change)) : bytesEqual(before, after);
+}
 
 function yamlScalar(value, indent) {
   if (typeof value !== "string") return String(value);
@@ -137,7 +163,7 @@ const redact = (data) =>
 // Omits managedFields, and redacts the data of a Secret.
 function sanitize(object) {
   const metadata = { ...object.metadata, managedFields: undefined };
-  if (object.kind !== "Secret") return { ...object, metadata };
+  if (!isSecret(object)) return { ...object, metadata };
   if (metadata.annotations?.[LAST_APPLIED]) metadata.annotations = { ...metadata.annotations, [LAST_APPLIED]: "••••" };
   return { ...object, metadata, data: redact(object.data) };
 }
@@ -163,8 +189,7 @@ export function availableFormats(bytes) {
   const object = parse(bytes);
   const text = asText(bytes);
   const formats = [];
-  if (isKubernetesObject(object))
-    formats.push(["YAML", () => yaml(sanitize(object))], ["Full YAML", () => yaml(object)]);
+  if (isManifest(object)) formats.push(["YAML", () => yaml(sanitize(object))], ["Full YAML", () => yaml(object)]);
   if (object && text !== null) {
     try {
       const json = indentJson(text);
@@ -185,7 +210,7 @@ function* leaves(value, path = "") {
     ];
     return;
   }
-  const entries = Object.entries(value).filter(([name]) => name !== "managedFields");
+  const entries = Object.entries(value);
   // List entries are identified by their `type` or `name`, if those are unique.
   const names = entries.map(([name, child]) =>
     toText(Array.isArray(value) ? (child?.type ?? child?.name ?? name) : name),
@@ -202,12 +227,17 @@ const isLarge = (bytes) => bytes?.length > SUMMARY_BYTES_MAX;
 
 // Returns [path, old, new] for each changed field, or null if either value is unstructured or too
 // large.
-export function changes(before, after) {
+function changes(before, after) {
   if (isLarge(before) || isLarge(after)) return null;
   const [old, next] = [before, after].map(parse);
   if (!old || !next) return null;
-  const [from, to] = [old, next].map((object) => new Map(leaves(object)));
-  const isRedacted = (path) => next.kind === "Secret" && /^\.data|last-applied/.test(path);
+  const [from, to] = [old, next].map(
+    (object) =>
+      new Map(
+        leaves(isManifest(object) ? { ...object, metadata: { ...object.metadata, managedFields: null } } : object),
+      ),
+  );
+  const isRedacted = (path) => [old, next].some(isSecret) && /^\.data|last-applied/.test(path);
   // Sort changes to or from `{}` and `[]` last, because the fields that were added or removed are
   // more informative.
   const isEmpty = (path) => [from, to].some((fields) => /^(\[\]|\{\})$/.test(fields.get(path)));
@@ -224,17 +254,16 @@ export function changes(before, after) {
 export function summary(before, after) {
   if (isLarge(after)) return size(after.length);
   const diff = changes(before, after);
+  const object = parse(after);
   if (!diff) {
-    const object = parse(after);
-    return object?.kind === "Secret"
-      ? ""
-      : (
-          toText(object?.message ?? object?.note ?? "") ||
-          (isKubernetesObject(object) ? "" : (asText(after) ?? `${after.length} bytes`))
-        ).slice(0, SUMMARY_LENGTH_MAX);
+    if (isSecret(object)) return "";
+    const text = isManifest(object) ? toText(object.message ?? object.note ?? "") : asText(after);
+    return (text ?? `${after.length} bytes`).slice(0, SUMMARY_LENGTH_MAX);
   }
   if (!diff.length) return bytesEqual(before, after) ? "value unchanged" : "no visible field changed";
-  const [path, old = "nothing", next = "nothing"] = diff.find((change) => !isBookkeeping(change)) ?? diff[0];
+  // A counter that changes with every write says the least about this one.
+  const isRoutine = (change) => isBookkeeping(object, change) || change[0].endsWith(".generation");
+  const [path, old = "nothing", next = "nothing"] = diff.find((change) => !isRoutine(change)) ?? diff[0];
   return `${path.split(".").slice(-2).filter(Boolean).join(".")}: ${old.slice(0, 40)} → ${next.slice(0, 40)}${diff.length > 1 ? `, and ${diff.length - 1} more` : ""}`;
 }
 

@@ -1,11 +1,12 @@
 // The Watch view: live changes, their rate, and filters.
 
 import { call } from "./api.js";
-import { bytesEqual, inputKey } from "./bytes.js";
+import { inputKey } from "./bytes.js";
 import { FORBIDDEN_MESSAGE, every, prefixOf, h, link, number, steps, table, time } from "./elements.js";
+import { errorReporter, withRetries } from "./errors.js";
 import { revisionTimestamp } from "./recent.js";
 import * as store from "./store.js";
-import { changes, isBookkeeping, prepare, summary } from "./value.js";
+import { isHeartbeat, prepare, summary } from "./value.js";
 
 // Maximum number of visible rows. The same number of hidden rows is retained, in case the filter
 // changes.
@@ -20,12 +21,6 @@ const HOVER_PAUSE_MILLISECONDS = 3000;
 // seconds.
 const RECENT_MILLISECONDS = 10000;
 const MARKS = { created: "+", changed: "~", deleted: "−", lost: "!" };
-
-// Whether a write changed nothing, or only bookkeeping fields.
-function isHeartbeat({ before, after }) {
-  const diff = changes(before?.bytes, after.bytes);
-  return diff?.length ? diff.every(isBookkeeping) : diff && bytesEqual(before.bytes, after.bytes);
-}
 
 const gapRow = (at, text) =>
   Object.assign(h("tr.deleted", h("td.soft", time(at)), h("td.mark", MARKS.lost), h("td", text), h("td"), h("td")), {
@@ -45,12 +40,14 @@ function busiest(rows) {
   return top.length ? `Busiest: ${top.join(", ")}.` : "Newest first.";
 }
 
-export async function show({ main, parameters: initial, signal, reportError }) {
+// `isEmbedded` is set in the Keys view, which has its own field for the prefix.
+export async function show({ main, parameters: initial, signal, isEmbedded }) {
   let watchController = new AbortController();
   let isPaused = false;
   let pausedUntil = 0;
   let pending = [];
   let dropped = 0;
+  let removedCount = 0;
   let emptyText = "Connecting.";
   const counts = Array(CHART_SECONDS).fill(0);
   const prefix = h("input.key", {
@@ -72,25 +69,25 @@ export async function show({ main, parameters: initial, signal, reportError }) {
   const body = list.querySelector("tbody");
   const hint = steps(["metastorectl put greeting hello"]);
   list.className = "";
+  const overflow = h("p.soft");
+  const applyPrefix = (event) => {
+    event.preventDefault();
+    location.hash = `#/watch?prefix=${encodeURIComponent(inputKey(prefix))}`;
+  };
   main.append(
     h(
       "section.changes",
       h(
-        "form.tools",
-        {
-          onsubmit: (event) => {
-            event.preventDefault();
-            location.hash = `#/watch?prefix=${encodeURIComponent(inputKey(prefix))}`;
-          },
-        },
+        "div.tools",
         rate,
-        prefix,
+        !isEmbedded && h("form", { onsubmit: applyPrefix }, prefix, h("button", "Apply")),
         filter,
         h("label", hideHeartbeats, "Hide heartbeats"),
         pause,
         bars,
       ),
       status,
+      overflow,
       list,
     ),
   );
@@ -124,7 +121,7 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     );
     return Object.assign(element, {
       words: `${key} ${text}`.toLowerCase(),
-      heartbeat: type === "changed" && isHeartbeat(event),
+      heartbeat: type === "changed" && isHeartbeat(key, before?.bytes, after.bytes),
       keyPrefix: relativeKey(prefixOf(key))
         .split("/", prefix.defaultValue ? 1 : 3)
         .join("/")
@@ -153,6 +150,10 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     for (const isHidden of [false, true])
       for (const element of all.filter(({ hidden }) => hidden === isHidden).slice(ROWS_MAX)) element.remove();
     const rows = [...body.children];
+    removedCount += all.length - rows.length;
+    overflow.textContent = removedCount
+      ? `Older changes that were dropped: ${number(removedCount)}. The list keeps the newest ${ROWS_MAX} that match the filters, and ${ROWS_MAX} others.`
+      : "";
     if (rows.length || prefix.defaultValue || emptyText === FORBIDDEN_MESSAGE) hint.remove();
     else list.after(hint);
     pause.textContent = isPaused ? "Resume" : "Pause";
@@ -203,10 +204,10 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     pausedUntil = Date.now() + HOVER_PAUSE_MILLISECONDS;
   });
 
-  async function streamChanges(watchSignal) {
+  async function streamChanges(headRevision, watchSignal) {
     // Start with recent history, which does not count towards the rate.
-    const headRevision = BigInt((await call("maintenance/status", {}, watchSignal)).header.revision);
     const next = BigInt(Math.max(1, Number(headRevision) - EARLIER_REVISIONS));
+    const reportError = errorReporter(watchSignal);
     const onError = (error) => {
       if (error?.status === 403) emptyText = FORBIDDEN_MESSAGE;
       reportError(error);
@@ -226,14 +227,18 @@ export async function show({ main, parameters: initial, signal, reportError }) {
         : update
             .slice(-PENDING_MAX)
             .map((event) => ({ ...event, at: revisionTimestamp(Number(event.after.revision)) }));
-      await prepare(...events.flatMap(({ before, after }) => [before?.bytes, after?.bytes]));
+      await prepare(...events.flatMap(({ before, after }) => [before?.bytes, after?.bytes])).then(
+        () => reportError(),
+        reportError,
+      );
+      watchSignal.throwIfAborted();
       pending.push(...events);
       dropped +=
         (isCompacted ? 0 : update.length - events.length) + pending.splice(0, pending.length - PENDING_MAX).length;
       if (!body.childElementCount) render();
     }
   }
-  function navigate(parameters) {
+  async function navigate(parameters) {
     watchController.abort();
     watchController = new AbortController();
     prefix.defaultValue = parameters.get("prefix") ?? "";
@@ -241,8 +246,14 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     emptyText = "Connecting.";
     pending = [];
     dropped = 0;
+    removedCount = 0;
     body.replaceChildren();
-    streamChanges(AbortSignal.any([signal, watchController.signal])).catch(reportError);
+    const watchSignal = AbortSignal.any([signal, watchController.signal]);
+    const start = withRetries(async () => {
+      const { header } = await call("maintenance/status", {}, watchSignal);
+      streamChanges(BigInt(header.revision), watchSignal).catch(errorReporter(watchSignal));
+    }, watchSignal);
+    start();
     updateRate();
     render();
   }
