@@ -24,6 +24,7 @@ use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 use crate::counters::UncommittedCounts;
 use crate::encoding::{self, KeyValueRef};
 use crate::engine::{Direction, EngineError, RowParts, Table, WriteBatch};
+use crate::event::StoredEvent;
 use crate::garbage::record_bytes;
 use crate::history_index;
 use crate::key_counts::{BlockChanges, KeyCounts, SPLIT_KEYS, count_keys, scan_blocks};
@@ -34,7 +35,6 @@ use crate::pinned::PinnedRevision;
 use crate::range;
 use crate::response::{
     CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, RevokedKeys,
-    StoredEvent,
 };
 use crate::shared::{SERVER_META_PREFIX, STATE_ROW, Shared, StoreOptions, StoreState};
 use crate::spill;

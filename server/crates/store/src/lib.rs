@@ -29,6 +29,7 @@ mod compaction;
 mod counters;
 mod encoding;
 pub mod engine;
+mod event;
 pub mod export;
 mod garbage;
 mod hash;
@@ -63,6 +64,7 @@ pub use browse::{KeyPage, KeySize, PrefixStats};
 pub use budget::ReadBudget;
 pub use counters::{StoreCounterValues, StoreCounters};
 pub use engine::{Engine, EngineError, SharedEngine, Table};
+pub use event::StoredEvent;
 pub use import::Importer;
 pub use lease_rows::LeaseRecord;
 pub use memory_engine::MemoryEngine;
@@ -72,7 +74,6 @@ pub use pinned::{EventPage, PinnedRevision, Selection};
 pub use reader::{EventScan, HashKv, RangeChunk, RangeCursor, ReadError, Reader, StoreSize};
 pub use response::{
     CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, RevokedKeys,
-    StoredEvent,
 };
 pub use shared::StoreOptions;
 pub use verify::{Throttle, Verified, verify};

@@ -12,7 +12,7 @@ use metastore_revision_model::{Revision, RevisionRecord};
 
 use crate::encoding;
 use crate::engine::{BoxedView, EngineError, SharedEngine};
-use crate::response::StoredEvent;
+use crate::event::StoredEvent;
 
 /// A page ends after this many records, even if none of them was selected.
 const PAGE_RECORDS_MAX: usize = 4096;
