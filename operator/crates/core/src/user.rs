@@ -280,28 +280,35 @@ pub fn user_changes(
         changes.push(UserChange::AddRole);
     }
     let granted = observed.permissions.as_deref().unwrap_or_default();
-    change_permissions(permissions, granted, &mut changes);
+    let mut revocations = change_permissions(permissions, granted, &mut changes);
+    let managed_role = format!("{USER_ROLE_PREFIX}{name}");
+    let current = observed.roles.as_deref().unwrap_or_default();
+    // A new role may replace a permission, and even a brief gap would cancel the user's watches. So
+    // revoke last, unless the user would get those permissions together with the managed role.
+    if !current.contains(&managed_role) {
+        changes.append(&mut revocations);
+    }
     match &observed.roles {
         None => changes.push(UserChange::AddUser),
         Some(_) if !is_password_current => changes.push(UserChange::SetPassword),
         Some(_) => {}
     }
-    let managed_role = format!("{USER_ROLE_PREFIX}{name}");
-    let current = observed.roles.as_deref().unwrap_or_default();
     let is_desired = |role: &String| *role == managed_role || roles.contains(role);
     let missing = std::iter::once(&managed_role).chain(roles);
     let missing = missing.filter(|role| !current.contains(role));
     changes.extend(missing.cloned().map(UserChange::GrantRole));
+    changes.append(&mut revocations);
     let surplus = current.iter().filter(|role| !is_desired(role));
     changes.extend(surplus.cloned().map(UserChange::RevokeRole));
     changes
 }
 
+/// Adds the changes that grant the desired permissions. Returns those that revoke the others.
 fn change_permissions(
     desired: &[(KeyRange, Access)],
     current: &[(KeyRange, Access)],
     changes: &mut Vec<UserChange>,
-) {
+) -> Vec<UserChange> {
     let mut ranges: BTreeMap<&KeyRange, Access> = BTreeMap::new();
     for (range, access) in desired {
         let merged = ranges.entry(range).or_insert(*access);
@@ -332,5 +339,9 @@ fn change_permissions(
     let surplus: BTreeSet<_> = surplus
         .filter(|range| !ranges.contains_key(range))
         .collect();
-    changes.extend(surplus.into_iter().cloned().map(UserChange::Revoke));
+    surplus
+        .into_iter()
+        .cloned()
+        .map(UserChange::Revoke)
+        .collect()
 }

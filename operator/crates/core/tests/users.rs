@@ -251,6 +251,29 @@ fn revocation_waits_for_a_failed_grant_only_if_it_takes_nothing_away() {
 }
 
 #[test]
+fn permission_that_moves_to_a_role_is_revoked_after_the_role_is_granted() {
+    use metastore_operator_core::{USER_ROLE_PREFIX, user_changes};
+
+    let range: KeyRange = ("a".into(), "b".into());
+    let managed_role = format!("{USER_ROLE_PREFIX}orders");
+    let changes = |current: &[String]| {
+        let observed = UserObservation {
+            roles: Some(current.to_vec()),
+            permissions: Some(vec![(range.clone(), Access::Read)]),
+        };
+        user_changes("orders", &[], &["reader".into()], true, &observed)
+    };
+    let grant = |role: &str| UserChange::GrantRole(role.into());
+    let revoke = || UserChange::Revoke(range.clone());
+
+    let actual = changes(std::slice::from_ref(&managed_role));
+    assert_eq!(actual, [grant("reader"), revoke()]);
+    // A user that lacks the permission must not get it on the way.
+    let expected = [revoke(), grant(&managed_role), grant("reader")];
+    assert_eq!(changes(&[]), expected);
+}
+
+#[test]
 fn full_record_forgets_only_deleted_users() {
     let name = |letter: &str| letter.repeat(100_000);
     let add = |record: &ManagedUsers, letter| record.with_user(&name(letter), letter, false);
