@@ -2,6 +2,7 @@
 //! is safe.
 
 mod connection;
+mod migration;
 mod users;
 
 use std::fmt;

@@ -2,8 +2,10 @@
 //! it on rollback.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
-use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::{Secret, Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams, ObjectMeta};
@@ -11,8 +13,10 @@ use metastore_operator_api::{JobPhase, MetaStoreCluster, names};
 use metastore_operator_resources::{Cluster, string_map};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tonic::transport::Uri;
 
-use crate::kubernetes::{merge, patch_with_deletions};
+use crate::kubernetes::{merge, patch_with_deletions, secret_string};
+use crate::member_client::{MemberClient, TlsFiles};
 
 /// Annotation on a redirected Service that holds its original selector and ports.
 const ORIGINAL_TARGET_ANNOTATION: &str = "metastore.io/original-target";
@@ -24,10 +28,13 @@ struct ServiceTarget {
 }
 
 /// Redirects a Service to a cluster. Idempotent. Returns the task's final phase and result message.
+/// `source_id` is the ID of the mirrored cluster, or 0 if it is unknown.
 pub(crate) async fn redirect(
     api: &Api<Service>,
     clusters: &Api<MetaStoreCluster>,
+    secrets: &Api<Secret>,
     cluster: &Cluster<'_>,
+    source_id: u64,
     name: &str,
 ) -> kube::Result<(JobPhase, String)> {
     let Some(service) = api.get_opt(name).await? else {
@@ -38,12 +45,32 @@ pub(crate) async fn redirect(
         Err(reason) => return Ok((JobPhase::Failed, format!("the Service {name} {reason}"))),
     };
 
-    let message = format!("{name} now routes new connections to this cluster");
+    let mut message = format!("{name} now routes new connections to this cluster");
     let selector = cluster.serving_selector();
     // Detect an earlier redirect by the selector rather than by our annotation. Reapplying etcd's
     // Helm chart resets the selector but leaves the annotation in place.
     if before.selector == selector {
         return Ok((JobPhase::Succeeded, message));
+    }
+
+    // A Service that was redirected before leads to an earlier mirror, whose ID proves nothing.
+    let was_redirected = selected_cluster(&before).is_some()
+        && service
+            .annotations()
+            .contains_key(ORIGINAL_TARGET_ANNOTATION);
+    if !was_redirected {
+        match cluster_id_behind(&service, &before, secrets, cluster).await? {
+            Some(id) if id == source_id => {}
+            Some(id) if source_id != 0 => {
+                let why = format!(
+                    "the Service {name} leads to the cluster {id:x}, but this cluster mirrors \
+                     {source_id:x}; nothing was changed"
+                );
+                return Ok((JobPhase::Failed, why));
+            }
+            // etcd's NetworkPolicy may admit the members, but not the operator.
+            _ => message += "; the operator could not check that it led to the mirrored etcd",
+        }
     }
 
     // If the Service still selects a mirror that was deleted, the way back is the one to etcd.
@@ -66,6 +93,52 @@ pub(crate) async fn redirect(
     )
     .await?;
     Ok((JobPhase::Succeeded, message))
+}
+
+/// Returns the ID of the cluster that responds at a Service's client port, if any does.
+async fn cluster_id_behind(
+    service: &Service,
+    target: &ServiceTarget,
+    secrets: &Api<Secret>,
+    cluster: &Cluster<'_>,
+) -> kube::Result<Option<u64>> {
+    let address = || {
+        let ip = service.spec.as_ref()?.cluster_ip.as_ref()?.parse().ok()?;
+        let port = target.ports.iter().find(|port| is_client_port(port))?.port;
+        Some(SocketAddr::new(ip, port.try_into().ok()?))
+    };
+    let (Some(address), Some(mirror)) = (address(), &cluster.spec.bootstrap.mirror) else {
+        return Ok(None);
+    };
+    let url = format!("http://{address}");
+    let mut clients = vec![MemberClient::new(&url, "", None)];
+
+    if let Some(reference) = &mirror.tls_secret_ref
+        && let Some(secret) = secrets.get_opt(&reference.name).await?
+    {
+        let [ca, certificate, key] = ["ca.crt", "tls.crt", "tls.key"]
+            .map(|key| secret_string(&secret, key).unwrap_or_default().into_bytes());
+        let tls = TlsFiles {
+            ca,
+            certificate,
+            key,
+        };
+        // etcd's certificate may have any of the names by which clients reach it.
+        let name = service.name_any();
+        let qualified = format!("{name}.{}.svc", cluster.namespace);
+        let full = format!("{qualified}.{}", cluster.spec.cluster_domain);
+        let endpoints = mirror.endpoints.iter();
+        let hosts = endpoints.filter_map(|url| Some(url.parse::<Uri>().ok()?.host()?.to_owned()));
+        for host in hosts.chain([name, qualified, full]) {
+            clients.push(MemberClient::new(&url, &host, Some(&tls)));
+        }
+    }
+
+    let mut calls = Vec::new();
+    for client in clients.iter().flatten() {
+        calls.push(client.cluster_id_without_login());
+    }
+    Ok(join_all(calls).await.into_iter().flatten().next())
 }
 
 /// Restores the target that a Service had before [`redirect`]. Idempotent.

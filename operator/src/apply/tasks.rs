@@ -160,7 +160,17 @@ impl Applier<'_> {
                 result = Some(outcome?);
             }
             TaskStep::RedirectService(service) => {
-                let outcome = redirect(&self.api(), &self.api(), self.cluster, service).await;
+                let source_id = self.leader()?.source_cluster_id().await?;
+                let (services, clusters, secrets) = (&self.api(), &self.api(), &self.api());
+                let outcome = redirect(
+                    services,
+                    clusters,
+                    secrets,
+                    self.cluster,
+                    source_id,
+                    service,
+                )
+                .await;
                 result = Some(outcome.or_else(|error| fail_if_rejected(error.into()))?);
             }
             TaskStep::RevertService(service) => {

@@ -44,6 +44,8 @@ pub(super) struct ClusterState {
     pub(super) forbids_volume_expansion: bool,
     /// Whether the cluster has cut over from the etcd that it mirrored.
     pub(super) has_cut_over: bool,
+    /// The ID of the cluster that a live migration mirrors.
+    pub(super) source_cluster_id: u64,
     /// Maps each PVC that holds data to its member ID.
     pub(super) volumes: BTreeMap<String, u64>,
     /// Unsafe actions by the operator, such as removing the leader. Scenarios assert that there
@@ -397,6 +399,7 @@ impl World {
                     "mirroring".into()
                 },
                 source_revision: self.state.revision,
+                source_cluster_id: self.state.source_cluster_id,
                 ..MirrorStatusResponse::default()
             }
             .encode_to_vec()),

@@ -1,5 +1,10 @@
 //! Live migration: redirecting the Service of a mirrored etcd, and cutting over.
 
+use metastore_operator::testing::MemberClient;
+use metastore_proto::etcdserverpb as pb;
+use metastore_tests::Member;
+use metastore_tests::binaries::server_under_test;
+
 use super::lifecycle::{converge, three_member_cluster};
 use super::*;
 
@@ -114,4 +119,51 @@ async fn service_that_selects_another_mirror_keeps_its_way_back_to_etcd() {
         harness.get("services/etcd")["spec"]["selector"],
         original["selector"]
     );
+}
+
+#[tokio::test]
+async fn the_service_of_another_etcd_is_not_redirected() {
+    let harness = three_member_cluster().await;
+    harness.spec()["bootstrap"] = json!({"mirror": {"endpoints": ["http://etcd-0:2379"]}});
+
+    // With authentication enabled, the server tells the operator as little as it can.
+    let server = Member::start(server_under_test()).await;
+    let status = server
+        .client()
+        .maintenance
+        .clone()
+        .status(pb::StatusRequest::default())
+        .await;
+    let id = status.unwrap().into_inner().header.unwrap().cluster_id;
+    let client = MemberClient::new(&server.endpoint(), "", None).unwrap();
+    client.enable_auth("root", "secret").await.unwrap();
+    let port: u16 = server
+        .endpoint()
+        .rsplit(':')
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap();
+    let selector = json!({"app": "etcd"});
+    let ports = json!([{"name": "client", "port": port}]);
+    let spec = json!({"selector": selector, "clusterIP": "127.0.0.1", "ports": ports});
+    let metadata = json!({"name": "etcd", "namespace": "n"});
+    harness.insert("services/etcd", json!({"metadata": metadata, "spec": spec}));
+
+    for (task, source_id, outcome) in [("other", id ^ 1, "Failed"), ("same", id, "Succeeded")] {
+        harness.world().state.source_cluster_id = source_id;
+        let spec = json!({"redirectService": {"service": "etcd"}});
+        add_task(&mut harness.world(), task, spec);
+        converge(&harness, task, |world| {
+            let mut tasks = world.all("metastoretasks");
+            tasks.all(|(_, task)| task["status"]["finishedAt"].is_string())
+        })
+        .await;
+        assert_eq!(phase(&harness.world(), task), outcome);
+
+        let status = harness.get(&format!("metastoretasks/{task}"))["status"].to_string();
+        assert!(!status.contains("could not check"), "{status}");
+        let is_unchanged = harness.get("services/etcd")["spec"]["selector"] == selector;
+        assert_eq!(is_unchanged, outcome == "Failed");
+    }
 }
