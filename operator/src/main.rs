@@ -39,6 +39,7 @@ fn main() -> ExitCode {
                 name,
                 spec,
             }) => {
+                metastore_operator::table::exit_when_output_is_closed();
                 let client = kube::Client::try_default().await?;
                 manager::plan(client, &settings, namespace, name, spec.as_deref()).await
             }

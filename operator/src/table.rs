@@ -1,4 +1,4 @@
-//! Tables in the style of kubectl.
+//! Output in the style of kubectl.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
@@ -33,4 +33,17 @@ pub fn conditions(conditions: &[Condition]) -> String {
         .cloned()
         .map(|row| [row.type_, row.status, row.reason, row.message]);
     format(["CONDITION", "STATUS", "REASON", "MESSAGE"], rows)
+}
+
+/// Makes the process exit quietly if it prints into a closed pipe, as under `| head`, with the status
+/// that SIGPIPE gives. Rust ignores that signal, so `println!` would panic.
+pub fn exit_when_output_is_closed() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let message = panic.payload_as_str().unwrap_or_default();
+        if message.starts_with("failed printing to") && message.contains("Broken pipe") {
+            std::process::exit(141);
+        }
+        report(panic);
+    }));
 }

@@ -249,7 +249,7 @@ fn deployment(
     };
 
     let selector = label_selector(cluster.archiver_selector());
-    let pod = archiver_placement(&selector);
+    let pod = archiver_placement(&selector, history.replicas);
     let mut template = access.into_template(&pods, cluster.platform, labels, container, pod);
     annotate(
         template.metadata.get_or_insert_default(),
@@ -288,7 +288,7 @@ fn deployment(
 }
 
 /// Keeps the archiver's Pods on different nodes, and moves them off a lost node quickly.
-fn archiver_placement(selector: &LabelSelector) -> PodSpec {
+fn archiver_placement(selector: &LabelSelector, replicas: i32) -> PodSpec {
     let tolerate = |key: &str| Toleration {
         key: Some(key.to_owned()),
         operator: Some("Exists".into()),
@@ -312,7 +312,8 @@ fn archiver_placement(selector: &LabelSelector) -> PodSpec {
 
     PodSpec {
         tolerations: Some(lost_node_taints.map(tolerate).into()),
-        affinity: Some(Affinity {
+        // GKE Autopilot rejects anti-affinity for small Pods, and a single one does not need it.
+        affinity: (replicas > 1).then(|| Affinity {
             pod_anti_affinity,
             ..Default::default()
         }),

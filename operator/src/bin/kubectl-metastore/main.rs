@@ -75,6 +75,7 @@ enum Verb {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
+    metastore_operator::table::exit_when_output_is_closed();
     let arguments = Arguments::parse();
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     match run(arguments).await {

@@ -38,6 +38,14 @@ async fn archiver_restarts_when_its_secret_changes_and_is_deleted_when_disabled(
 }
 
 #[tokio::test]
+async fn a_single_archiver_has_no_anti_affinity() {
+    let harness = cluster_with_history().await;
+    let deployment = harness.get("deployments/c-history");
+    assert_eq!(deployment["spec"]["replicas"], 1);
+    assert!(deployment["spec"]["template"]["spec"]["affinity"].is_null());
+}
+
+#[tokio::test]
 async fn archiver_progress_causes_no_status_write() {
     let harness = cluster_with_history().await;
     let revision = Arc::new(AtomicU64::new(1));

@@ -61,6 +61,22 @@ async fn run_plugin(harness: &Harness, arguments: &[&str], input: &str) -> std::
 }
 
 #[tokio::test]
+async fn a_closed_pipe_ends_the_plugin_quietly() {
+    let harness = three_member_cluster().await;
+    let dir = tempfile::tempdir().unwrap();
+    let (_, closed) = std::io::pipe().unwrap();
+    let child = Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"))
+        .env("KUBECONFIG", harness.write_kubeconfig(dir.path()))
+        .args(["status", "c"])
+        .stdout(closed)
+        .stderr(Stdio::piped())
+        .spawn();
+    let output = child.unwrap().wait_with_output().await.unwrap();
+    assert!(!String::from_utf8_lossy(&output.stderr).contains("panicked"));
+    assert_eq!(output.status.code(), Some(141), "{output:?}");
+}
+
+#[tokio::test]
 async fn restart_rolls_each_member_once_and_the_leader_last() {
     let harness = three_member_cluster().await;
     let leader_restart = {
