@@ -38,6 +38,7 @@ mod peer_port;
 pub(crate) mod self_healing;
 mod settings;
 mod shared_connection;
+mod small_volume;
 mod tcp_gateway;
 mod watch_progress;
 

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 
 mod contents;
 mod data_directory;
+mod forks;
 mod from_etcd;
 mod memory;
 mod offline;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use metastore_store::Engine;
 use metastore_store::engine::{RowParts, WriteBatch};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
-use metastore_tests::{Binary, Cluster, Member, binaries, eventually, http};
+use metastore_tests::{Binary, Client, Cluster, Member, binaries, eventually, http};
 
 use super::with_test_timeout;
 use crate::support::{ensure, wait_for_log, wait_for_value};
@@ -140,7 +140,7 @@ async fn assert_all_serve(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_member_is_ready_only_while_no_intact_one_responds() {
+async fn a_damaged_member_serves_only_while_no_intact_one_responds() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         cluster.members[0].client().put(KEY, VALUE).await.unwrap();
@@ -149,6 +149,7 @@ async fn a_damaged_member_is_ready_only_while_no_intact_one_responds() {
         cluster.members[2].kill();
 
         let address = cluster.members[0].address();
+        let endpoint = cluster.members[0].endpoint();
         let has_status = async |expected| {
             let status = http::get(&address, "/readyz/data_corruption").status;
             ensure(status == expected, status)
@@ -157,8 +158,19 @@ async fn a_damaged_member_is_ready_only_while_no_intact_one_responds() {
         wait_for_log(&cluster.members[0], &["form an up-to-date quorum"]).await;
         eventually("the member is not ready", TIMEOUT, || has_status(503)).await;
 
+        // The repair cannot begin, and the member must not serve its wrong value meanwhile.
+        let serves = async |expected| {
+            let client = Client::with_timeout(&endpoint, Duration::from_secs(1));
+            let read = client.get_serializable(KEY).await;
+            ensure(read.is_ok() == expected, format!("{read:?}"))
+        };
+        eventually("the member stops serving", TIMEOUT, || serves(false)).await;
+        wait_for_log(&cluster.members[0], &["its store has wrong data"]).await;
+        cluster.members[1].client().put("other", "1").await.unwrap();
+
         cluster.members[1].kill();
         eventually("the check passes", TIMEOUT, || has_status(200)).await;
+        eventually("the member serves again", TIMEOUT, || serves(true)).await;
     })
     .await;
 }

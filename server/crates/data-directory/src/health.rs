@@ -750,6 +750,17 @@ mod tests {
         assert_eq!(health.state(), State::Intact);
     }
 
+    /// The error of a bad sector may also be that of an outage, so one verification confirms nothing.
+    #[test]
+    fn an_error_of_the_device_must_persist_to_count_as_damage() {
+        let health = Health::default();
+        let error = io::Error::from(rustix::io::Errno::NODATA);
+        health.report(CorruptionKind::Store, &format!("While pread: {error}"));
+
+        health.record_failed_verification(health.corruption().as_ref());
+        assert_eq!(health.state(), State::Suspect(1));
+    }
+
     /// The operator depends on these codes, and on nothing else in the message.
     #[test]
     fn each_problem_ends_with_its_stable_code() {

@@ -195,3 +195,157 @@ impl Lineage {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use metastore_consensus::state_machine::HISTORY_MARKER_BYTES_MAX;
+    use metastore_proto::internal::Command;
+
+    use super::*;
+
+    /// An entry's term, and its request ID or 0 for an entry without a fingerprint.
+    type Entry = (u64, u64);
+
+    fn position(term: u64, index: u64) -> LogPosition {
+        LogPosition {
+            term: Term(term),
+            index: LogIndex(index),
+        }
+    }
+
+    /// The lineage of a store that has applied `entries`, the first of them at index `first`.
+    fn applied(first: u64, entries: &[Entry]) -> Lineage {
+        let mut history = TermHistory::default();
+        let mut end = first.checked_sub(1).map(|index| position(1, index));
+        for (index, &(term, request_id)) in (first..).zip(entries) {
+            let command = Command {
+                origin_member: 1,
+                request_id,
+                ..Command::default()
+            };
+            let position = *end.insert(position(term, index));
+            history.record(position, (request_id != 0).then_some(&command));
+        }
+        Lineage::default().with_terms(&history, end)
+    }
+
+    fn restored(revision: i64, entries: &[Entry]) -> Lineage {
+        Lineage {
+            restored_revision: Some(revision),
+            ..applied(3, entries)
+        }
+    }
+
+    /// The fork that either side of a handshake finds.
+    fn handshake(one: &Lineage, other: &Lineage) -> Option<Fork> {
+        let receive = |lineage: &Lineage| Lineage::from_marker(&lineage.clone().into_marker());
+        one.find_fork(&receive(other))
+            .or_else(|| other.find_fork(&receive(one)))
+    }
+
+    /// Every third term has no command, and every fifth no leader.
+    fn many_terms(last: u64) -> Vec<Entry> {
+        let terms = (2..=last).filter(|term| term % 5 != 0);
+        terms
+            .flat_map(|term| [(term, 0), (term, term * (term % 3))])
+            .collect()
+    }
+
+    #[test]
+    fn no_two_states_of_one_history_contradict_each_other() {
+        let entries = [vec![(1, 0)], many_terms(400)].concat();
+        let lengths = (0..8)
+            .chain([57, 58, 59, 60, 61, 300])
+            .chain(506..518)
+            .chain([entries.len()]);
+        let states: Vec<_> = lengths
+            .map(|length| applied(0, &entries[..length]))
+            .collect();
+        for (number, one) in states.iter().enumerate() {
+            for other in &states[number..] {
+                assert_eq!(handshake(one, other), None, "{one:?}, {other:?}");
+            }
+        }
+        assert_eq!(states[9].find_fork(&states[25]), None);
+    }
+
+    #[test]
+    fn members_that_are_restored_or_imported_separately_agree() {
+        let running = restored(9, &[(2, 0), (2, 7), (3, 0)]);
+        assert_eq!(handshake(&running, &restored(9, &[])), None);
+        assert_eq!(
+            handshake(&running, &applied(3, &[])),
+            None,
+            "restored by the first release"
+        );
+        assert_eq!(handshake(&running, &applied(0, &[])), None, "a new member");
+
+        // etcd's members had applied different parts of its log.
+        let entries = [(4, 0), (4, 0), (5, 0), (5, 0), (6, 0), (6, 7)];
+        for skipped in 1..=4 {
+            let later = applied(100 + skipped, &entries[skipped as usize..]);
+            assert_eq!(handshake(&applied(100, &entries), &later), None);
+        }
+    }
+
+    #[test]
+    fn a_marker_that_is_missing_or_unreadable_proves_nothing() {
+        let lineage = restored(9, &[(2, 0), (2, 7)]);
+        for marker in [&b""[..], b"\xff"] {
+            assert_eq!(lineage.find_fork(&Lineage::from_marker(marker)), None);
+        }
+    }
+
+    #[test]
+    fn a_restore_begins_another_history() {
+        let bootstrapped = applied(0, &[(1, 0), (2, 0), (2, 7)]);
+        let old = restored(9, &[(2, 0), (2, 7), (2, 8)]);
+        let very_old = restored(9, &many_terms(400));
+        for (old, new) in [
+            (&bootstrapped, restored(9, &[])),
+            (&bootstrapped, applied(0, &[(1, 0), (2, 0), (2, 1)])),
+            (&old, restored(10, &[])),
+            (&old, restored(9, &[(2, 0), (2, 1)])),
+            (&old, restored(9, &[(3, 0), (3, 1)])),
+            (&very_old, restored(9, &[(2, 0), (2, 1)])),
+            (&very_old, restored(9, &[(3, 0), (3, 1)])),
+        ] {
+            let fork = handshake(old, &new).unwrap_or_else(|| panic!("{old:?}, {new:?}"));
+            assert!(!fork.has_common_past, "{fork}");
+        }
+    }
+
+    #[test]
+    fn a_return_to_old_files_begins_another_history() {
+        let common = [(1, 0), (2, 0), (2, 7)];
+        let continued = |entries: &[Entry]| applied(0, &[&common[..], entries].concat());
+        for (one, other) in [
+            (continued(&[(2, 8)]), continued(&[(3, 0)])),
+            (continued(&[(3, 0), (3, 8)]), continued(&[(3, 0), (3, 9)])),
+            (continued(&[(3, 0), (3, 8)]), continued(&[(3, 0), (4, 0)])),
+            (continued(&[(3, 0)]), continued(&[(4, 0)])),
+        ] {
+            let fork = handshake(&one, &other).unwrap_or_else(|| panic!("{one:?}, {other:?}"));
+            assert!(fork.has_common_past, "{fork}");
+        }
+    }
+
+    #[test]
+    fn the_largest_marker_fits_into_a_handshake() {
+        let start = TermStart {
+            term: u64::MAX,
+            index: u64::MAX,
+            fingerprint: Some(u64::MAX),
+        };
+        let lineage = Lineage {
+            began_empty: Some(true),
+            restored_revision: Some(-1),
+            first_command: Some(start),
+            terms: vec![start; 256],
+            is_complete: true,
+            end_term: u64::MAX,
+            end_index: u64::MAX,
+        };
+        assert!(lineage.into_marker().len() <= HISTORY_MARKER_BYTES_MAX);
+    }
+}

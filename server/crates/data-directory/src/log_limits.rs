@@ -44,3 +44,27 @@ impl LogLimits {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_has_eight_segments_on_any_volume() {
+        // The volume, a segment and the log, in MiB.
+        for (volume, segment, log) in [
+            (100, 2, 16),
+            (974, 7, 56),
+            (1024, 8, 64),
+            (8192, 64, 512),
+            (1 << 20, 64, 512),
+            (0, 64, 512),
+        ] {
+            let expected = LogLimits {
+                segment_bytes: segment * MEBIBYTE,
+                log_bytes_max: log * MEBIBYTE,
+            };
+            assert_eq!(LogLimits::for_volume(volume * MEBIBYTE), expected);
+        }
+    }
+}

@@ -225,3 +225,32 @@ async fn quorum_has_space(member: &Member) -> bool {
         .filter(|status| !status.errors.iter().any(|error| error == DISK_IS_LOW));
     voters_with_space.count() > voters.len() / 2
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BYTES: u64 = 256 << 10;
+
+    #[test]
+    fn a_reserve_that_occupies_no_space_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut reserve = Reserve::new(directory.path());
+        // What `fallocate` leaves behind on ZFS.
+        File::create(&reserve.path).unwrap().set_len(BYTES).unwrap();
+
+        reserve.replenish(1 << 30, BYTES);
+        let file = fs::metadata(&reserve.path).unwrap();
+        assert!(file.blocks() * 512 >= BYTES, "{file:?}");
+    }
+
+    #[test]
+    fn a_reserve_that_has_to_be_written_is_random() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fill(&mut file.reopen().unwrap(), BYTES).unwrap();
+
+        let bytes = fs::read(file.path()).unwrap();
+        let blocks: std::collections::BTreeSet<_> = bytes.chunks(16).collect();
+        assert_eq!(blocks.len() as u64, BYTES / 16);
+    }
+}

@@ -74,3 +74,49 @@ impl SpaceGauge {
         (shortage, delay.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes readings of the free MiB beside a store of 300 MiB. Returns whether each is a shortage,
+    /// and whether downloads have caused it.
+    fn shortages<const N: usize>(readings: [(u64, bool); N]) -> [Option<bool>; N] {
+        let mut gauge = SpaceGauge::default();
+        readings.map(|(free, has_downloads)| {
+            let (shortage, _) = gauge.update(Reading {
+                free_bytes: free << 20,
+                free_bytes_min: 96 << 20,
+                store_bytes: 300 << 20,
+                has_downloads,
+            });
+            shortage.map(|shortage| shortage.is_due_to_downloads)
+        })
+    }
+
+    #[test]
+    fn a_download_must_leave_room_to_rewrite_the_store() {
+        assert_eq!(
+            shortages([
+                (2000, false),
+                (500, true),
+                (490, true),
+                (490, false),
+                (95, false)
+            ]),
+            [None, None, Some(true), None, Some(false)]
+        );
+    }
+
+    #[test]
+    fn a_download_is_not_blamed_for_a_disk_that_was_full_before() {
+        assert_eq!(
+            shortages([(300, false), (200, true), (140, true)]),
+            [None, None, Some(true)]
+        );
+        assert_eq!(
+            shortages([(50, false), (40, true)]),
+            [Some(false), Some(false)]
+        );
+    }
+}

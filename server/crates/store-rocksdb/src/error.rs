@@ -101,6 +101,24 @@ pub(crate) fn io_error(action: &str, path: &Path, source: std::io::Error) -> Eng
 mod tests {
     use super::*;
 
+    /// The scrub reads with `O_DIRECT`, and so gets the device's own error instead of `EIO`.
+    #[test]
+    fn a_bad_sector_is_corruption_whatever_the_device_reports() {
+        for errno in [
+            Errno::NODATA,
+            Errno::ILSEQ,
+            Errno::REMOTEIO,
+            Errno::TIMEDOUT,
+            Errno::NOLINK,
+        ] {
+            let error = std::io::Error::from(errno);
+            let read = format!("IO error: While pread offset 0 len 4096: /d/7.sst: {error}");
+            assert!(classify("verifying", &read).is_corruption(), "{read}");
+            let write = format!("IO error: While fsync: /d/7.sst: {error}");
+            assert!(!classify("flushing", &write).is_corruption(), "{write}");
+        }
+    }
+
     /// The messages are verbatim from RocksDB.
     #[test]
     fn each_error_class_has_advice() {

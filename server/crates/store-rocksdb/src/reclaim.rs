@@ -661,6 +661,13 @@ mod tests {
         assert!(!low_space.needs_compaction(1550));
         assert!(low_space.needs_compaction(1551));
         assert_eq!(low_space.headroom(1551), 500);
+
+        // A view may need all rows, and then the output is as large as the input.
+        let exporting = SpaceUsage {
+            has_views: true,
+            ..low_space
+        };
+        assert!(!exporting.needs_compaction(1551));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use metastore_consensus::ConsensusOptions;
+use metastore_consensus::{ConsensusOptions, Recovery};
 use metastore_proto::MemberId;
 use tokio::time::{Instant, sleep};
 
@@ -58,6 +58,28 @@ async fn a_leader_is_elected_and_replaced_on_slow_disks() {
         for consensus in cluster.members.values() {
             consensus.shutdown().await;
         }
+    }
+}
+
+/// A member that has lost its vote waits only two election timeouts for that election to end. It
+/// must then be free to help another leader, even if its vote is still on the way.
+#[tokio::test(start_paused = true)]
+async fn a_late_vote_counts_only_if_its_voter_repeats_it() {
+    for has_lost_vote in [false, true] {
+        let mut cluster = start_with_syncs([10, 2000, 10], 1).await;
+        cluster.stop_member(3, true).await;
+        let candidate = &cluster.members[&1];
+        candidate.campaign().await;
+
+        // Member 2 is now syncing its vote.
+        sleep(Duration::from_secs(1)).await;
+        *cluster.recoveries[&2].lock() = has_lost_vote.then_some(Recovery::Unconfirmed);
+        let is_elected = async {
+            let mut status = candidate.watch_status();
+            status.wait_for(|status| status.is_leader).await.unwrap();
+        };
+        let elected = tokio::time::timeout(Duration::from_secs(2), is_elected).await;
+        assert_eq!(elected.is_ok(), !has_lost_vote);
     }
 }
 
