@@ -319,7 +319,10 @@ impl Applier<'_> {
         };
         let mut object = MetaStoreBackup::new(&name, spec);
         object.metadata.namespace = task.namespace();
-        object.metadata.labels = Some(string_map([(names::CLUSTER_LABEL, self.cluster.name)]));
+        object.metadata.labels = Some(string_map([
+            (names::CLUSTER_LABEL, self.cluster.name),
+            (names::PURPOSE_LABEL, names::SAFETY_BACKUP),
+        ]));
         apply(&self.context.client, &object).await?;
         Ok(())
     }

@@ -45,10 +45,10 @@ enum Verb {
     Plan(plan::Options),
     /// Back up a cluster now. No retention policy deletes this backup.
     Backup(backup::Options),
-    /// List the backups in a bucket, oldest first. The MetaStoreCluster need not exist, but this
-    /// machine must be able to reach the bucket.
+    /// List the backups in a bucket, oldest first, and the times that its archives cover. The
+    /// MetaStoreCluster need not exist, but this machine must be able to reach the bucket.
     Backups(backups::Options),
-    /// Restore a backup, either in place or into a new cluster.
+    /// Restore a backup in place or into a new cluster, or restore a point in time in place.
     Restore(restore::Options),
     /// List recent deletions and bulk edits, newest first. If the cluster does not set
     /// spec.history, metastore-history must be in your PATH.
