@@ -127,8 +127,9 @@ impl<'a> ArchiverWatch<'a> {
         })
     }
 
-    /// Returns the time of the member's last response.
-    pub fn received_at(&self) -> Instant {
+    /// Returns the time of the member's last response, or `None` while the watch is still adding
+    /// previous values to that response.
+    pub fn received_at(&self) -> Option<Instant> {
         self.last_progress.get()
     }
 

@@ -156,6 +156,12 @@ impl Recorder<'_> {
                     self.idle_timeout = IDLE_TIMEOUT;
                 }
                 Some((requested_ms, header, not_fenced)) = polls.next() => {
+                    // A mass deletion can overload the member. A new watch would discard that
+                    // revision, and make the member read it again.
+                    let received_at = watch.received_at();
+                    if header.is_err() && received_at.is_none() {
+                        continue;
+                    }
                     let header = header?;
                     ensure!(
                         header.cluster_id == start.cluster_id && header.revision >= polled_revision,
@@ -168,7 +174,7 @@ impl Recorder<'_> {
                         pending_polls.push_back((requested_ms, header.revision, Instant::now()));
                     }
                     let pending = pending_polls.front().filter(|(_, revision, _)| *revision > file.last_revision());
-                    if pending.is_some_and(|(.., since)| watch.received_at().max(*since).elapsed() > self.idle_timeout) {
+                    if pending.zip(received_at).is_some_and(|((.., since), at)| at.max(*since).elapsed() > self.idle_timeout) {
                         self.idle_timeout *= 2;
                         anyhow::bail!("the member has not sent revision {}", file.last_revision() + 1);
                     }

@@ -7,10 +7,8 @@ use std::sync::Arc;
 use anyhow::ensure;
 use futures::future::try_join_all;
 use metastore_proto::error_text::EtcdError;
-use metastore_proto::etcdserverpb::{
-    RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op, response_op,
-};
-use metastore_proto::{EncodedKeyValue, KeyValue, rpc};
+use metastore_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op, response_op};
+use metastore_proto::{EncodedKeyValue, KeyValue};
 use parking_lot::Mutex;
 
 use super::cache::PrevKvCache;
@@ -73,12 +71,14 @@ impl PrevKvWatch {
             self.pending = peekable(entries);
         }
 
+        self.watch.last_progress.set_busy();
         let mut packer = Packer::default();
         let mut bytes = 0;
         let mut revision = 0;
         loop {
             let (mut events, misses) = self.take_round((bytes >= BATCH_BYTES).then_some(revision));
             if events.is_empty() {
+                self.watch.last_progress.update();
                 return Ok(Some(packer.finish()));
             }
             self.read_previous(&mut events, misses).await?;
@@ -88,7 +88,6 @@ impl PrevKvWatch {
                 revision = event.revision();
                 packer.push(event);
             }
-            self.watch.last_progress.update();
         }
     }
 
@@ -170,7 +169,7 @@ async fn read(cluster: &Cluster, success: Vec<RequestOp>) -> anyhow::Result<Vec<
         success,
         ..TxnRequest::default()
     };
-    let response: TxnResponse = cluster.call(&rpc::TXN, &request).await?;
+    let (response, _) = cluster.txn(&request).await?;
 
     let mut pairs = Vec::new();
     for result in response.responses {

@@ -43,15 +43,20 @@ pub struct TimedOut;
 
 /// The time at which a watch last made progress. Clones share that time.
 #[derive(Clone)]
-pub struct LastProgress(Arc<Mutex<Instant>>);
+pub struct LastProgress(Arc<Mutex<Option<Instant>>>);
 
 impl LastProgress {
-    pub fn get(&self) -> Instant {
+    /// `None` while the watch is working on events that it has received.
+    pub fn get(&self) -> Option<Instant> {
         *self.0.lock()
     }
 
+    pub(super) fn set_busy(&self) {
+        *self.0.lock() = None;
+    }
+
     pub(super) fn update(&self) {
-        *self.0.lock() = Instant::now();
+        *self.0.lock() = Some(Instant::now());
     }
 }
 
@@ -124,7 +129,7 @@ impl Watch {
             range: range.clone(),
             next_revision: revision,
             is_etcd: None,
-            last_progress: LastProgress(Arc::new(Mutex::new(Instant::now()))),
+            last_progress: LastProgress(Arc::new(Mutex::new(Some(Instant::now())))),
         })
     }
 
@@ -150,7 +155,11 @@ impl Watch {
             }
 
             if until.is_some() {
-                if self.last_progress.get().max(started).elapsed() > IDLE_TIMEOUT {
+                let since = self
+                    .last_progress
+                    .get()
+                    .map_or(started, |it| it.max(started));
+                if since.elapsed() > IDLE_TIMEOUT {
                     bail!(TimedOut);
                 }
                 // A member responds to a progress request only after it has sent all events.
