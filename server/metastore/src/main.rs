@@ -38,8 +38,9 @@ fn main() -> ExitCode {
     let (config, notices) = match Config::from_process(std::env::args_os(), std::env::vars_os()) {
         Ok(Parsed::Start { config, notices }) => (*config, notices),
         Ok(Parsed::Print { stdout, stderr }) => {
-            eprint!("{stderr}");
-            print!("{stdout}");
+            // The output may be a closed pipe, as under `| head`.
+            let _ = std::io::Write::write_all(&mut std::io::stderr(), stderr.as_bytes());
+            let _ = std::io::Write::write_all(&mut std::io::stdout(), stdout.as_bytes());
             return ExitCode::SUCCESS;
         }
         Err(error) => {
