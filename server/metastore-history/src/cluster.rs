@@ -33,7 +33,7 @@ pub use self::previous::PrevKvWatch;
 use self::watch::TimedOut;
 pub use self::watch::{LastProgress, Watch};
 use crate::format::{Event, History, Position, unpack};
-use crate::selection::{Selection, State, Subject, deep_copy, prefix_range};
+use crate::selection::{Selection, State, Subject, deep_copy};
 
 /// A call fails if the cluster sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -261,7 +261,7 @@ impl Cluster {
         let mut ranges: Vec<_> = selection
             .prefixes
             .iter()
-            .map(|prefix| prefix_range(prefix))
+            .map(|prefix| KeyRange::prefix(prefix))
             .collect();
         let subject = selection.includes_subject.then_some(&selection.subject);
         if let Some(Subject::Range(range)) = subject {
@@ -275,7 +275,7 @@ impl Cluster {
                 true
             };
             self.scan(
-                &prefix_range(selection.registry.0.as_bytes()),
+                &KeyRange::prefix(selection.registry.0.as_bytes()),
                 revision,
                 true,
                 collect,

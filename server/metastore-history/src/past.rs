@@ -14,7 +14,7 @@ use crate::incident::{DIRECT_WRITE, Detector, Incident, are_close_in_time};
 use crate::kubernetes::{FieldManager, VOLUMES};
 use crate::reader::{Coverage, FROM_FLAG_HINT, Reader};
 use crate::saved;
-use crate::selection::{Selection, State, Subject, apply, deep_copy, prefix_range};
+use crate::selection::{Selection, State, Subject, apply, deep_copy};
 use crate::source::Source;
 use crate::text::{
     HOUR_MS, RestorePoint, SECOND_MS, error_chain, now_ms, parse_revisions, printable,
@@ -88,7 +88,7 @@ pub fn search_range(selection: &Selection) -> KeyRange {
     let bounds = selection.bounds();
     let registry = selection.registry.0.as_bytes();
     if bounds.start.starts_with(registry) {
-        prefix_range(registry)
+        KeyRange::prefix(registry)
     } else {
         bounds
     }

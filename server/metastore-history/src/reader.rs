@@ -397,12 +397,8 @@ impl<'a> Reader<'a> {
                 last_revision = Some(when.revision);
             }
         };
-        self.revisions(
-            &crate::selection::prefix_range(self.registry.0.as_bytes()),
-            1,
-            collect,
-        )
-        .await?;
+        self.revisions(&KeyRange::prefix(self.registry.0.as_bytes()), 1, collect)
+            .await?;
         match (last_revision, oldest_ms) {
             (Some(revision), _) => Ok(revision),
             (None, Some(oldest_ms)) => {

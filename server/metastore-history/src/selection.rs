@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::bail;
 use bytes::Bytes;
 use metastore_proto::KeyValue;
-use metastore_revision_model::{KeyRange, prefix_end};
+use metastore_revision_model::KeyRange;
 
 use crate::format::Event;
 use crate::kubernetes::{CRDS, NAMESPACES, Registry};
@@ -71,14 +71,6 @@ pub struct Selection {
     pub prefixes: Vec<Bytes>,
 }
 
-/// Returns the range of all keys with a prefix.
-pub fn prefix_range(prefix: &[u8]) -> KeyRange {
-    match prefix {
-        b"" => KeyRange::all(),
-        _ => KeyRange::new(Bytes::copy_from_slice(prefix), prefix_end(prefix)),
-    }
-}
-
 impl Selection {
     pub fn parse(
         text: &[u8],
@@ -96,7 +88,7 @@ impl Selection {
             && name.is_none_or(|name| !name.is_empty() && !name.contains('/'));
 
         let subject = if let Some(prefix) = text.strip_prefix(b"prefix=") {
-            Subject::Range(prefix_range(prefix))
+            Subject::Range(KeyRange::prefix(prefix))
         } else if let Some(key) = text.strip_prefix(b"key=").filter(|key| !key.is_empty()) {
             Subject::Range(KeyRange::single(Bytes::copy_from_slice(key)))
         } else if let Some(writes) = argument.strip_prefix("revert=") {
@@ -235,7 +227,7 @@ impl Selection {
         match &self.subject {
             Subject::Range(range) => range.clone(),
             Subject::NamespaceOrCrd(_) | Subject::Objects { .. } => {
-                prefix_range(self.registry.0.as_bytes())
+                KeyRange::prefix(self.registry.0.as_bytes())
             }
             Subject::Incident(_) | Subject::Revert(_) => KeyRange::all(),
         }
@@ -255,7 +247,7 @@ impl Selection {
     /// Whether the subject may include Kubernetes objects.
     pub fn may_include_kubernetes_objects(&self) -> bool {
         self.bounds()
-            .overlaps(&prefix_range(self.registry.0.as_bytes()))
+            .overlaps(&KeyRange::prefix(self.registry.0.as_bytes()))
     }
 
     /// Whether an event deletes a key, or marks an object for deletion for the first time.

@@ -61,12 +61,6 @@ pub struct KeyPage {
     pub matches: Vec<KeySize>,
 }
 
-/// The range of all keys with this prefix. An empty prefix selects the whole keyspace.
-fn prefix_range(prefix: &[u8]) -> KeyRange {
-    let start: &[u8] = if prefix.is_empty() { b"\0" } else { prefix };
-    KeyRange::new(Bytes::copy_from_slice(start), prefix_end(prefix))
-}
-
 /// The position after the first slash that follows the prefix. A path segment has at least one
 /// byte, so `/a/b` is in `/a/` rather than `/`.
 fn child_prefix_end(key: &[u8], prefix_bytes: usize) -> Option<usize> {
@@ -108,7 +102,7 @@ impl Reader {
     /// [`ReadError::Engine`] if the engine fails.
     pub fn prefixes(&self, prefix: &[u8], limit: usize) -> Result<Vec<PrefixStats>, ReadError> {
         let mut prefixes = Vec::new();
-        let mut range = prefix_range(prefix);
+        let mut range = KeyRange::prefix(prefix);
         while prefixes.len() < limit {
             let Some(child) = self.next_child_prefix(&range, prefix.len())? else {
                 break;
@@ -138,7 +132,7 @@ impl Reader {
         limit: usize,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<KeyPage, ReadError> {
-        let mut range = prefix_range(prefix);
+        let mut range = KeyRange::prefix(prefix);
         if search_terms.is_empty() && !after.is_empty() {
             // `after` must not move the start outside the prefix, which is all that the client may
             // read.
@@ -240,7 +234,7 @@ impl Reader {
 
     fn prefix_stats(&self, prefix: Bytes, samples: usize) -> Result<PrefixStats, ReadError> {
         let keys = self.count_with_prefix(&prefix)?;
-        let start_keys = self.sample_start_keys(&prefix_range(&prefix), keys, samples);
+        let start_keys = self.sample_start_keys(&KeyRange::prefix(&prefix), keys, samples);
         let mut stats = PrefixStats {
             prefix,
             keys,
@@ -279,7 +273,7 @@ impl Reader {
         // Samples from several start keys may overlap.
         stats.is_estimate = start_keys.len() > 1 || i64::from(sampled_keys) < keys;
         if stats.is_estimate && !stats.has_children {
-            let range = prefix_range(&stats.prefix);
+            let range = KeyRange::prefix(&stats.prefix);
             stats.has_children = keys > FULL_SCAN_KEYS_MAX
                 || self
                     .next_child_prefix(&range, stats.prefix.len())?
@@ -290,7 +284,7 @@ impl Reader {
 
     fn count_with_prefix(&self, prefix: &[u8]) -> Result<i64, ReadError> {
         let request = RangeRequest {
-            key: prefix_range(prefix).start,
+            key: KeyRange::prefix(prefix).start,
             range_end: prefix_end(prefix),
             count_only: true,
             ..RangeRequest::default()

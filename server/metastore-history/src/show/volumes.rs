@@ -4,13 +4,14 @@
 //! PVC that exists now. A manifest that only cleared the old UID would work once, but applying it
 //! again would break the new binding. Clearing the whole reference would offer the disk to any PVC.
 
+use metastore_revision_model::KeyRange;
 use serde_json::json;
 
 use super::{Output, unreadable_reason};
 use crate::cluster::Cluster;
 use crate::kubernetes::{CLAIMS, Object, Registry, VOLUMES};
 use crate::reason::Reason;
-use crate::selection::{State, prefix_range};
+use crate::selection::State;
 
 const NO_CLAIM: Reason = Reason::omit("its PVC does not exist; apply the PVC first");
 const OTHER_VOLUME: Reason =
@@ -45,7 +46,7 @@ impl<'a> LiveVolumes<'a> {
         printed: &[Object<'_>],
     ) -> anyhow::Result<Self> {
         let mut state = State::new();
-        let range = prefix_range(&registry.key(VOLUMES, ""));
+        let range = KeyRange::prefix(&registry.key(VOLUMES, ""));
         let collect = |pair: metastore_proto::KeyValue| {
             state.insert(pair.key.clone(), pair);
             true
