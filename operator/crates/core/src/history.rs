@@ -91,11 +91,8 @@ pub(crate) fn health_problem(
     context: &Context<'_>,
     status: &HistoryStatus,
 ) -> Option<(&'static str, String)> {
-    if let Some(name) = &context.observed.history.missing_store {
-        return Some((
-            reasons::STORE_NOT_FOUND,
-            format!("there is no MetaStoreBackupStore {name}"),
-        ));
+    if let Some(problem) = context.observed.history.store_problem() {
+        return Some((reasons::STORE_NOT_FOUND, problem));
     }
 
     if is_behind(context, status) {
