@@ -10,13 +10,12 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use metastore_object_stores::artifact;
-use prost::Message;
 use tokio::time::sleep;
 
 use super::state::{Archiver, HEARTBEAT_INTERVALS, HEARTBEAT_TTL_INTERVALS};
 use crate::bucket::{Bucket, SnapshotFile, UnreadableFile};
 use crate::cluster::MAX_CONCURRENT_CALLS;
-use crate::format::History;
+use crate::format::{Event, History};
 use crate::lines::settings_of;
 use crate::snapshot::{Snapshot, scratch_file};
 use crate::status::Status;
@@ -451,7 +450,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
                 bytes = 0;
             }
             end = history.last_revision();
-            bytes += history.encoded_len();
+            bytes += history.entries().map(Event::memory_bytes).sum::<usize>();
             match &mut merged {
                 Some(merged) => merged.append(history),
                 None => merged = Some(history),
