@@ -91,9 +91,12 @@ async fn restart_rolls_each_member_once_and_the_leader_last() {
     let changes = harness.server.changes.lock().clone();
     let restarts = changes.iter();
     let restarts = restarts.filter(|change| change.starts_with("PATCH statefulsets/"));
-    let restarts: Vec<_> = restarts.collect();
+    let patches: Vec<_> = restarts.collect();
+    // One patch restarts a member, and the next pins it again.
+    let restarts: Vec<_> = patches.chunk_by(|a, b| a == b).collect();
     assert_eq!(restarts.len(), 3, "{changes:#?}");
-    assert_eq!(restarts[2], &leader_restart, "{changes:#?}");
+    assert!(restarts.iter().all(|it| it.len() <= 2), "{changes:#?}");
+    assert_eq!(restarts[2][0], &leader_restart, "{changes:#?}");
     let is_transfer = |change: &String| change.starts_with("MoveLeader");
     assert!(changes.iter().any(is_transfer), "{changes:#?}");
 }
