@@ -85,30 +85,31 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("proto", ""),
     ("proto-codegen", ""),
     ("certificates", ""),
+    ("disk", ""),
     ("telemetry", "proto"),
     ("cli", "proto"),
     // Pure logic: no clock, threads or sockets.
     ("revision-model", "proto"),
-    ("store", "proto revision-model"),
-    ("store-rocksdb", "revision-model store"),
+    ("store", "proto disk revision-model"),
+    ("store-rocksdb", "disk revision-model store"),
     ("watch", "proto revision-model store"),
     ("lease", "proto"),
     ("auth", "proto store"),
     // Consensus: knows nothing about keys.
-    ("raft-log", "proto"),
-    ("consensus", "proto raft-log"),
+    ("raft-log", "proto disk"),
+    ("consensus", "proto disk raft-log"),
     // Infrastructure.
     ("network", "telemetry certificates"),
     ("options", "proto cli telemetry network"),
     ("tokens", "proto auth certificates"),
     (
         "data-directory",
-        "proto telemetry store store-rocksdb raft-log consensus",
+        "proto disk telemetry store store-rocksdb raft-log consensus",
     ),
-    ("etcd-format", ""),
+    ("etcd-format", "disk"),
     (
         "etcd-convert",
-        "proto revision-model store auth raft-log consensus data-directory etcd-format",
+        "proto disk revision-model store auth raft-log consensus data-directory etcd-format",
     ),
     ("object-stores", ""),
     ("lineage", ""),
@@ -143,21 +144,21 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "server",
-        "proto telemetry revision-model store watch lease raft-log consensus network options tokens data-directory \
+        "proto disk telemetry revision-model store watch lease raft-log consensus network options tokens data-directory \
          etcd-convert raft-client keyspace mirror member grpc gateway api proxy client",
     ),
     (
         "metastoreutl",
-        "proto cli revision-model store lease auth raft-log consensus options data-directory etcd-convert \
+        "proto disk cli revision-model store lease auth raft-log consensus options data-directory etcd-convert \
          watch tokens raft-client keyspace member",
     ),
     (
         "metastorectl",
-        "proto cli certificates revision-model network client ui-proxy",
+        "proto disk cli certificates revision-model network client ui-proxy",
     ),
     (
         "history",
-        "proto revision-model network etcd-format object-stores lineage client",
+        "proto disk revision-model network etcd-format object-stores lineage client",
     ),
     // The operator uses the server only through its API.
     ("operator-api", ""),
@@ -165,7 +166,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("operator-resources", "operator-api"),
     (
         "operator",
-        "proto revision-model certificates object-stores lineage operator-api operator-core operator-resources \
+        "proto disk revision-model certificates object-stores lineage operator-api operator-core operator-resources \
          network client ui-proxy",
     ),
     ("mutations", ""),

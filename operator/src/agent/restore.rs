@@ -1,6 +1,6 @@
 //! Restores data into the volume of a cluster's first member, and records the restore.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
@@ -65,9 +65,8 @@ pub(super) async fn restore(settings: &AgentSettings) -> anyhow::Result<String> 
 
     write_private(&record_file, &serde_json::to_string(&record)?)?;
     let _ = fs::remove_dir(target);
-    fs::rename(&partial_dir, target)?;
-    // Otherwise a power failure could undo the rename after the member has acknowledged writes.
-    File::open(volume)?.sync_all()?;
+    // A power failure must not undo the rename after the member has acknowledged writes.
+    metastore_disk::durable_rename(&partial_dir, target)?;
     publish(settings, &record).await
 }
 

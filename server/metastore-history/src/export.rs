@@ -162,6 +162,7 @@ pub async fn run(
     output
         .persist(&flags.file)
         .with_context(|| format!("cannot write {path}"))?;
+    metastore_disk::sync_parent(&flags.file).with_context(|| format!("cannot write {path}"))?;
     let text = format!(
         "{path}: revision {revision} of timeline {}, {}",
         timeline.number,

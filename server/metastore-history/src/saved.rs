@@ -1,7 +1,7 @@
 //! The file in which an undo saves the values that it overwrites. It has the format of an archive's
 //! change file.
 
-use std::fs::{DirBuilder, File};
+use std::fs::DirBuilder;
 use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -23,7 +23,7 @@ pub fn write(path: &Path, writes: &History, encryption_key: Option<&str>) -> any
         file.write_all(&encode(writes, encryption_key)?)?;
         file.as_file().sync_all()?;
         file.persist(path)?;
-        anyhow::Ok(File::open(directory)?.sync_all()?)
+        anyhow::Ok(metastore_disk::sync_directory(directory)?)
     };
     save().with_context(|| {
         format!(

@@ -79,10 +79,11 @@ impl AddressClaim {
 /// Creates or removes an empty file.
 fn set_flag(path: &Path, is_set: bool) -> io::Result<()> {
     match (path.try_exists()?, is_set) {
-        (false, true) => fs::File::create(path)?.sync_all(),
-        (true, false) => fs::remove_file(path),
-        _ => Ok(()),
+        (false, true) => fs::File::create(path)?.sync_all()?,
+        (true, false) => fs::remove_file(path)?,
+        _ => return Ok(()),
     }
+    metastore_disk::sync_parent(path)
 }
 
 #[cfg(test)]

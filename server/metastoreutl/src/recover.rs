@@ -16,7 +16,7 @@ mod rebuild;
 mod replay;
 
 use std::cmp::Reverse;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
@@ -306,7 +306,7 @@ impl Output {
         file.as_file().sync_all()?;
 
         file.persist_noclobber(&self.path)?;
-        File::open(&self.directory)?.sync_all()
+        metastore_disk::sync_directory(&self.directory)
     }
 }
 

@@ -99,8 +99,7 @@ fn io_error(context: String) -> impl FnOnce(io::Error) -> EngineError {
 }
 
 fn sync_directory(path: &Path) -> Result<(), EngineError> {
-    fs::File::open(path)
-        .and_then(|directory| directory.sync_all())
+    metastore_disk::sync_directory(path)
         .map_err(io_error(format!("sync directory {}", path.display())))
 }
 
@@ -113,7 +112,7 @@ fn create_directory(path: &Path) -> Result<(), EngineError> {
 
 fn rename(from: &Path, to: &Path) -> Result<(), EngineError> {
     let context = format!("move {} to {}", from.display(), to.display());
-    fs::rename(from, to).map_err(io_error(context))
+    metastore_disk::durable_rename(from, to).map_err(io_error(context))
 }
 
 /// Whether a rename failed because the target directory exists. The error code depends on the file
@@ -490,7 +489,6 @@ impl EngineDirectory {
                 Err(error) => return Err(error),
             }
         };
-        sync_directory(&snapshots)?;
         Ok(SnapshotFiles {
             applied,
             directory: target.into(),
@@ -538,7 +536,6 @@ impl EngineDirectory {
                 let target = self.store().join(generation.to_string());
                 remove_directory(&target)?;
                 rename(incoming, &target)?;
-                sync_directory(&self.store())?;
                 let engine = self.open_rocksdb(generation)?;
                 self.set_generation(generation)?;
                 let old_directory = self.store().join(old_generation.to_string());
@@ -572,7 +569,7 @@ fn copy_snapshot(from: &Path, to: &Path) -> io::Result<()> {
             fs::File::open(&target)?.sync_all()?;
         }
     }
-    fs::File::open(to)?.sync_all()
+    metastore_disk::sync_directory(to)
 }
 
 /// Encodes the applied state, followed by its CRC32C as protobuf field 15 (fixed32).

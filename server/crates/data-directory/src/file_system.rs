@@ -96,7 +96,7 @@ fn probe(directory: &Path, has_rocksdb: bool) -> Result<(), (&'static str, io::E
 
     attempt(
         "syncing directories",
-        File::open(&probe).and_then(|probe| probe.sync_all()),
+        metastore_disk::sync_directory(&probe),
     )?;
     attempt(
         "renaming directories",

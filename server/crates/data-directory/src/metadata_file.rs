@@ -136,8 +136,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
         .open(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
+    metastore_disk::durable_rename(&temporary, path)
 }
 
 fn with_path(error: &io::Error, verb: &str, path: &Path) -> io::Error {

@@ -3,7 +3,7 @@
 //! As with `etcdutl snapshot restore`, the directory contains a database with the new membership, a
 //! WAL with one ConfChange per member, and a `.snap` file.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
@@ -225,10 +225,7 @@ pub fn create_directory(path: &Path) -> Result<(), ImportError> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .and_then(|()| match path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => File::open(parent)?.sync_all(),
-            _ => Ok(()),
-        })
+        .and_then(|()| metastore_disk::sync_parent(path))
         .map_err(|source| ImportError::Io {
             verb: "create",
             path: path.to_owned(),

@@ -10,7 +10,7 @@
 //! remains until etcd's files are moved aside, so that a restart does not mistake those files for a
 //! second, conflicting store.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -168,7 +168,6 @@ pub fn import_and_update(
     for name in SUBDIRECTORIES {
         rename(&staging.join(name), &target.member_directory.join(name))?;
     }
-    sync_directory(target.member_directory)?;
 
     identity_file::write(target.member_directory, &member.identity)
         .map_err(io_error("write", target.member_directory))?;
@@ -236,7 +235,7 @@ fn remove(path: &Path) -> Result<(), ImportError> {
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), ImportError> {
-    fs::rename(from, to).map_err(io_error("move", from))
+    metastore_disk::durable_rename(from, to).map_err(io_error("move", from))
 }
 
 /// Creates the Raft log in `--wal-dir`. That directory may be a mount point and cannot be renamed,
@@ -270,9 +269,7 @@ fn remove_partial_log(directory: &Path) -> Result<(), ImportError> {
 }
 
 fn sync_directory(path: &Path) -> Result<(), ImportError> {
-    File::open(path)
-        .and_then(|directory| directory.sync_all())
-        .map_err(io_error("sync", path))
+    metastore_disk::sync_directory(path).map_err(io_error("sync", path))
 }
 
 fn fill_engine(

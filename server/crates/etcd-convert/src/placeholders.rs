@@ -120,7 +120,7 @@ pub(crate) fn move_etcd_log_aside(directory: &Path) -> Result<(), ImportError> {
             .create_directory(&backup)
             .map_err(io_error("create", &backup))?;
         let target = backup.join(path.file_name().unwrap_or_default());
-        fs::rename(&path, target).map_err(io_error("move", &path))?;
+        metastore_disk::durable_rename(&path, &target).map_err(io_error("move", &path))?;
     }
     Ok(())
 }
@@ -133,6 +133,6 @@ fn rename_to_unique_name(directory: &Path, name: &str) -> Result<PathBuf, Import
         number += 1;
         target.set_file_name(format!("{name}-{number}"));
     }
-    fs::rename(directory, &target).map_err(io_error("move", directory))?;
+    metastore_disk::durable_rename(directory, &target).map_err(io_error("move", directory))?;
     Ok(target)
 }

@@ -720,10 +720,7 @@ fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
         file.into_inner()
             .map_err(std::io::IntoInnerError::into_error)?
             .sync_all()?;
-        match path.parent() {
-            Some(directory) => File::open(directory)?.sync_all(),
-            None => Ok(()),
-        }
+        metastore_disk::sync_parent(path)
     };
     write().map_err(|source| FileError::Io {
         verb: "write",

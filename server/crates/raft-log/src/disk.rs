@@ -104,7 +104,7 @@ impl Disk for RealDisk {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
-        self.sync_directory(parent.unwrap_or(Path::new(".")))
+        metastore_disk::sync_parent(path)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
@@ -146,7 +146,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all()
+        metastore_disk::sync_directory(path)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {

@@ -22,7 +22,7 @@ use rocksdb::{
 };
 
 use crate::error::{io_error, operation_error};
-use crate::open::{self, sync_directory};
+use crate::open::{self, sync_directory, sync_parent};
 use crate::options::{
     LAST_LEVEL, LATEST, READ_AHEAD_BYTES, REVISIONS, RocksDbOptions, family_names, write_options,
 };
@@ -895,8 +895,5 @@ fn sync_checkpoint(directory: &Path) -> Result<(), EngineError> {
             .map_err(|error| io_error("syncing", &path, error))?;
     }
     sync_directory(directory)?;
-    match directory.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => sync_directory(parent),
-        _ => sync_directory(Path::new(".")),
-    }
+    sync_parent(directory)
 }

@@ -239,12 +239,7 @@ fn create(directory: &Path, options: &RocksDbSettings) -> Result<DB, EngineError
         .map_err(|error| io_error("creating the database directory", directory, error))?;
     let db = open_database(directory, options, true)?;
     write_format(&db, directory)?;
-    if let Some(parent) = directory
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-    {
-        sync_directory(parent)?;
-    }
+    sync_parent(directory)?;
     Ok(db)
 }
 
@@ -310,7 +305,11 @@ fn foreign_database_error(directory: &Path, families: &BTreeSet<String>) -> Engi
 }
 
 pub(crate) fn sync_directory(directory: &Path) -> Result<(), EngineError> {
-    fs::File::open(directory)
-        .and_then(|file| file.sync_all())
+    metastore_disk::sync_directory(directory)
         .map_err(|error| io_error("syncing the directory", directory, error))
+}
+
+pub(crate) fn sync_parent(directory: &Path) -> Result<(), EngineError> {
+    metastore_disk::sync_parent(directory)
+        .map_err(|error| io_error("syncing the parent of", directory, error))
 }

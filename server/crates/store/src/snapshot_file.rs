@@ -104,9 +104,7 @@ pub(crate) fn write(
         .map_err(|error| io_error("write", &path)(error.into_error()))?;
     file.sync_all().map_err(io_error("sync", &path))?;
     // Sync the directory too, so that the file's name survives a crash (etcd #22340).
-    File::open(directory)
-        .and_then(|directory| directory.sync_all())
-        .map_err(io_error("sync", directory))
+    metastore_disk::sync_directory(directory).map_err(io_error("sync", directory))
 }
 
 /// Reads the file in `directory`. Before parsing each frame, calls `before_frame` with the rows

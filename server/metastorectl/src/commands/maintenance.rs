@@ -320,7 +320,7 @@ async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
     }
 
     file.sync_all()?;
-    std::fs::rename(&part.path, path)?;
+    metastore_disk::durable_rename(&part.path, path)?;
     part.is_persisted = true;
     Ok(version)
 }

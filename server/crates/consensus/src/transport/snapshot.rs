@@ -454,7 +454,7 @@ async fn receive_files(
     }
 
     let directory = directory.to_owned();
-    run_blocking(move || File::open(directory)?.sync_all()).await
+    run_blocking(move || metastore_disk::sync_directory(&directory)).await
 }
 
 async fn next_chunk(connection: &mut Connection) -> io::Result<Bytes> {
