@@ -93,8 +93,8 @@ spec:
                 default:
                   new: {}
                 description: |-
-                  Source of the initial data. Immutable, except that `restore` may be removed and
-                  `mirror.allowAnonymousClients` may change.
+                  Source of the initial data. Immutable, except that `restore` may be removed, and that
+                  `line`, `bumpRevision` and `mirror.allowAnonymousClients` may change.
                 properties:
                   mirror:
                     description: |-
@@ -158,18 +158,19 @@ spec:
                         - name
                         type: object
                       bumpRevision:
-                        default: 1000000000
                         description: |-
-                          Amount added to the revision, so that clients of the old cluster never see a revision
-                          twice.
+                          Amount added to the revision. If unset, the revision is derived from the clock, and is higher
+                          than any that an earlier cluster can have served at up to 100,000 writes per second.
                         format: int64
                         minimum: 0.0
+                        nullable: true
                         type: integer
                       latestOrEmpty:
                         description: |-
-                          The latest backup in a backup store, or an empty cluster if there is none. If PVCs remain
-                          from an earlier cluster with this name, their data is used instead. The same manifest
-                          therefore works for the first install, a reinstall and disaster recovery.
+                          The newest data in a backup store, from a backup or from the history archive, or an empty
+                          cluster if there is none. If PVCs remain from an earlier cluster with this name, their data
+                          is used instead. The same manifest therefore works for the first install, a reinstall and
+                          disaster recovery.
                         nullable: true
                         properties:
                           cluster:
@@ -177,6 +178,15 @@ spec:
                             maxLength: 128
                             nullable: true
                             pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-a-z0-9]*$
+                            type: string
+                          line:
+                            description: |-
+                              The line to restore if the store has several, such as a cluster and its empty replacement.
+                              The value is a quoted cluster ID, as the Ready condition lists it. It follows the later
+                              restores of that cluster. Mutable.
+                            maxLength: 64
+                            nullable: true
+                            pattern: ^[-._0-9A-Za-z]+$
                             type: string
                           storeRef:
                             description: >-
@@ -224,6 +234,12 @@ spec:
                             nullable: true
                             pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-a-z0-9]*$
                             type: string
+                          line:
+                            description: "With `history`: the line to restore if the store has several, as in `latestOrEmpty.line`."
+                            maxLength: 64
+                            nullable: true
+                            pattern: ^[-._0-9A-Za-z]+$
+                            type: string
                           storeRef:
                             description: The MetaStoreBackupStore to restore from.
                             properties:
@@ -244,6 +260,9 @@ spec:
                         - fieldPath: .at
                           message: "source.at requires source.history: an artifact is a single point in time"
                           rule: "!has(self.at) || has(self.history)"
+                        - fieldPath: .line
+                          message: "source.line requires source.history: an artifact belongs to one line"
+                          rule: "!has(self.line) || has(self.history)"
                     type: object
                     x-kubernetes-validations:
                     - message: exactly one of backupRef, source and latestOrEmpty must be set
@@ -5983,8 +6002,8 @@ spec:
               message: "replicas must be 1, 3, 5 or 7: an even number survives no more failures than the odd number below it"
               rule: self.replicas in [1, 3, 5, 7]
             - fieldPath: .bootstrap
-              message: "bootstrap is immutable, except that restore may be removed and mirror.allowAnonymousClients may change: create a new cluster instead"
-              rule: "self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))"
+              message: "bootstrap is immutable, except that restore may be removed, and that line, bumpRevision and mirror.allowAnonymousClients may change: create a new cluster instead"
+              rule: "self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.restore) && has(oldSelf.bootstrap.restore) && ((has(self.bootstrap.restore.backupRef) && has(oldSelf.bootstrap.restore.backupRef) && self.bootstrap.restore.backupRef == oldSelf.bootstrap.restore.backupRef) || (has(self.bootstrap.restore.source) && has(oldSelf.bootstrap.restore.source) && self.bootstrap.restore.source.storeRef == oldSelf.bootstrap.restore.source.storeRef && (has(self.bootstrap.restore.source.artifact) ? has(oldSelf.bootstrap.restore.source.artifact) && self.bootstrap.restore.source.artifact == oldSelf.bootstrap.restore.source.artifact : !has(oldSelf.bootstrap.restore.source.artifact)) && (has(self.bootstrap.restore.source.history) ? has(oldSelf.bootstrap.restore.source.history) && self.bootstrap.restore.source.history == oldSelf.bootstrap.restore.source.history : !has(oldSelf.bootstrap.restore.source.history)) && (has(self.bootstrap.restore.source.at) ? has(oldSelf.bootstrap.restore.source.at) && self.bootstrap.restore.source.at == oldSelf.bootstrap.restore.source.at : !has(oldSelf.bootstrap.restore.source.at))) || (has(self.bootstrap.restore.latestOrEmpty) && has(oldSelf.bootstrap.restore.latestOrEmpty) && self.bootstrap.restore.latestOrEmpty.storeRef == oldSelf.bootstrap.restore.latestOrEmpty.storeRef && (has(self.bootstrap.restore.latestOrEmpty.cluster) ? has(oldSelf.bootstrap.restore.latestOrEmpty.cluster) && self.bootstrap.restore.latestOrEmpty.cluster == oldSelf.bootstrap.restore.latestOrEmpty.cluster : !has(oldSelf.bootstrap.restore.latestOrEmpty.cluster))))) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))"
             - fieldPath: .auth.rootSecretRef
               message: auth.rootSecretRef must reference the root password of the source cluster
               rule: "!has(self.bootstrap.mirror) || !has(self.auth.enabled) || !self.auth.enabled || has(self.auth.rootSecretRef)"
@@ -6275,8 +6294,8 @@ spec:
                   gaps:
                     default: 0
                     description: |-
-                      Number of gaps in the archive. A gap arises when unarchived changes are compacted, or the
-                      cluster is restored.
+                      Number of gaps in the archive. A gap arises when unarchived changes are compacted. A
+                      restore makes none.
                     format: int64
                     type: integer
                   lastGap:
@@ -6533,6 +6552,46 @@ spec:
                 description: Storage version reported by the members.
                 nullable: true
                 type: string
+              stores:
+                description: |-
+                  The backup stores of the history archive and of the active schedules. Each is checked at
+                  first use, whenever it or its Secrets change, and every six hours.
+                items:
+                  description: The last check of a backup store.
+                  properties:
+                    checkedAt:
+                      description: When the store was last checked. Absent until the first check has finished.
+                      format: date-time
+                      nullable: true
+                      type: string
+                    name:
+                      description: Name of the MetaStoreBackupStore.
+                      type: string
+                    problem:
+                      description: What would stop a backup or a recovery. Absent if nothing would.
+                      nullable: true
+                      properties:
+                        message:
+                          description: What is wrong.
+                          type: string
+                        reason:
+                          description: The reason of the BackupHealthy condition.
+                          type: string
+                      required:
+                      - message
+                      - reason
+                      type: object
+                    settingsHash:
+                      default: ""
+                      description: Identifies the settings and the versions of the Secrets that were checked.
+                      type: string
+                  required:
+                  - name
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               version:
                 description: >-
                   The oldest MetaStore version that a member runs. Absent if the image is pinned

@@ -215,6 +215,12 @@ spec:
                         nullable: true
                         pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-a-z0-9]*$
                         type: string
+                      line:
+                        description: "With `history`: the line to restore if the store has several, as in `latestOrEmpty.line`."
+                        maxLength: 64
+                        nullable: true
+                        pattern: ^[-._0-9A-Za-z]+$
+                        type: string
                       storeRef:
                         description: The MetaStoreBackupStore to restore from.
                         properties:
@@ -235,6 +241,9 @@ spec:
                     - fieldPath: .at
                       message: "source.at requires source.history: an artifact is a single point in time"
                       rule: "!has(self.at) || has(self.history)"
+                    - fieldPath: .line
+                      message: "source.line requires source.history: an artifact belongs to one line"
+                      rule: "!has(self.line) || has(self.history)"
                 required:
                 - acceptDataLoss
                 type: object
