@@ -97,13 +97,24 @@ pub async fn open_timelines(
         }
     };
 
-    let ancestors = catalog.ancestors(&id);
-    timelines.retain(|it| it.cluster_id() == id || ancestors.contains(&*it.cluster_id()));
+    retain_line(&mut timelines, &id, &catalog.ancestors(&id));
     ensure!(
         !timelines.is_empty(),
         "the archive has no timeline of the cluster {id}; {advice}"
     );
     Ok(timelines)
+}
+
+/// Keeps the timelines of a cluster, and the earlier ones of the clusters that it has replaced.
+///
+/// A cluster can adopt one that began after it, such as a drill from before there were records.
+/// That timeline must not follow the cluster's own, because readers prefer a later timeline, and
+/// the retention lets it supersede an earlier one.
+pub fn retain_line(timelines: &mut Vec<Timeline>, id: &str, ancestors: &BTreeSet<&str>) {
+    timelines.retain(|it| it.cluster_id() == id || ancestors.contains(&*it.cluster_id()));
+    if let Some(last) = timelines.iter().rposition(|it| it.cluster_id() == id) {
+        timelines.truncate(last + 1);
+    }
 }
 
 /// Whether an archiver with `--shared` has written to the archive.
@@ -126,4 +137,38 @@ pub async fn cluster_id(cluster: &Cluster) -> anyhow::Result<u64> {
     let request = StatusRequest::default();
     let status: StatusResponse = cluster.call(&rpc::STATUS, &request).await?;
     Ok(status.header.unwrap_or_default().cluster_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bucket::TimelineStart;
+    use crate::format::Position;
+
+    #[tokio::test]
+    async fn no_timeline_of_a_replaced_cluster_follows_the_clusters_own() {
+        let bucket = Bucket {
+            store: Arc::new(object_store::memory::InMemory::new()),
+            age_key: None,
+        };
+        for (number, cluster_id) in [(1, 0xa), (2, 0xe), (3, 0xb), (4, 0xd)] {
+            let start = TimelineStart {
+                position: Position {
+                    cluster_id,
+                    revision: 1,
+                    digest: 0,
+                },
+                time_ms: 1,
+                reason: String::new(),
+            };
+            bucket.create_timeline(number, &start).await.unwrap();
+        }
+
+        for (id, expected) in [("b", [1, 3]), ("c", [1, 4])] {
+            let mut timelines = Timeline::open_all(&bucket).await.unwrap();
+            retain_line(&mut timelines, id, &BTreeSet::from(["a", "d"]));
+            let numbers: Vec<_> = timelines.iter().map(|it| it.number).collect();
+            assert_eq!(numbers, expected);
+        }
+    }
 }

@@ -16,7 +16,7 @@ use super::state::{Archiver, HEARTBEAT_INTERVALS, HEARTBEAT_TTL_INTERVALS};
 use crate::bucket::{Bucket, SnapshotFile, UnreadableFile};
 use crate::cluster::MAX_CONCURRENT_CALLS;
 use crate::format::{Event, History};
-use crate::lines::settings_of;
+use crate::lines::{retain_line, settings_of};
 use crate::snapshot::{Snapshot, scratch_file};
 use crate::status::Status;
 use crate::text::{DAY_MS, SECOND_MS, format_duration, milliseconds, now_ms};
@@ -173,8 +173,7 @@ impl Line {
             let catalog = catalog.unwrap_or_default();
 
             let ancestors = catalog.ancestors(&id);
-            (line.timelines)
-                .retain(|it| it.cluster_id() == id || ancestors.contains(&*it.cluster_id()));
+            retain_line(&mut line.timelines, &id, &ancestors);
             let records = ancestors.iter().copied().chain([id.as_str()]);
             let records = records.filter_map(|id| catalog.record_of(id));
             let records = records.filter(|it| it.replaces.iter().any(|it| !it.is_stopped));
