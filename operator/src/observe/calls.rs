@@ -123,10 +123,19 @@ async fn log_in(
     } else {
         LoginState::Operator
     };
+    // A reset or a restore gives root the password as read from a file. The operator logs in with
+    // that, and then sets the Secret's exact value, which clients use. It must not do so to a
+    // password that a mirror has taken over from its source.
+    let owns_root = cluster.spec.bootstrap.mirror.is_none() || applied_root.is_some();
+    let root_from_file = desired_root
+        .as_deref()
+        .filter(|_| owns_root)
+        .and_then(changed_by_reading_from_file);
     let attempts = [
         (names::OPERATOR_USER, operator, operator_login),
         ("root", desired_root, LoginState::OnlyRoot),
         ("root", applied_root, LoginState::OnlyRoot),
+        ("root", &root_from_file, LoginState::OnlyRoot),
         ("root", &empty_password, LoginState::Rejected),
     ];
 
@@ -172,6 +181,13 @@ async fn log_in(
             LoginState::Unknown
         },
     )
+}
+
+/// Returns what `--root-password-file` makes of a password, if that differs from it.
+fn changed_by_reading_from_file(password: &str) -> Option<String> {
+    let text = password.strip_prefix('\u{feff}').unwrap_or(password);
+    let text = text.trim_end_matches(['\r', '\n']);
+    (text != password).then(|| text.to_owned())
 }
 
 pub(crate) async fn probe(

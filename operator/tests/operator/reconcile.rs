@@ -264,7 +264,9 @@ impl Server {
                     let desired = &world.object("secrets/c-root")["data"]["password"];
                     let desired: k8s_openapi::ByteString =
                         serde_json::from_value(desired.clone()).unwrap();
-                    let password = String::from_utf8(desired.0).unwrap();
+                    let file = tempfile::NamedTempFile::new().unwrap();
+                    std::fs::write(file.path(), desired.0).unwrap();
+                    let password = metastore_options::read_password(file.path()).unwrap();
                     world.state.auth.users.insert("root".to_owned(), password);
                 }
                 let member = members::start(self, &mut world.addresses, id);

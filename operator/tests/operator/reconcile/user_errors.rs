@@ -159,6 +159,19 @@ fn passwords_match_secrets(world: &World) -> bool {
 }
 
 #[tokio::test]
+async fn root_password_with_invisible_characters_is_reset() {
+    let harness = cluster_with_auth().await;
+    harness.world().objects.remove("secrets/c-operator");
+    harness.world().object_mut("secrets/c-root")["data"]["password"] = base64("\u{feff}new\r\n");
+    converge(
+        &harness,
+        "the passwords are lost, and the new one comes from a text file",
+        passwords_match_secrets,
+    )
+    .await;
+}
+
+#[tokio::test]
 async fn cluster_survives_deletion_of_all_secrets() {
     let harness = cluster_with_auth().await;
     harness
