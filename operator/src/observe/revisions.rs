@@ -41,11 +41,12 @@ pub(super) fn add_revisions(
     }
 
     // Kubernetes recreates a pinned Pod from the current revision, so pinning it any earlier could
-    // bring the previous template back.
+    // bring the previous template back. After a rollback, the revisions are equal while the failed
+    // Pod may still exist, and Kubernetes would never replace it once it is pinned.
     let is_status_fresh = status.observed_generation == set.metadata.generation;
-    member.needs_pinning = is_status_fresh && is_rolled_out;
-
     let has_update = pod.is_some_and(|pod| pod.labels().get(REVISION_LABEL) == Some(update));
+    member.needs_pinning = is_status_fresh && is_rolled_out && (has_update || pod.is_none());
+
     if let Some(pod) = &mut member.pod
         && pod.template_hash == member.template_hash
         && !(is_status_fresh && has_update)
