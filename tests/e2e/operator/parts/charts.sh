@@ -17,7 +17,7 @@ step "helm creates a cluster" install_cluster_chart
 upgrade_without_values() {
     local before
     before=$(field msc team '{.status.access}')
-    deploy_team_chart --set spec.replicas=1 --set spec.tls=null
+    production='"pods": {"resources": '$resources'}' deploy_team_chart --set spec.replicas=1
     output_is "" field msc team '{.spec.tls.client.clientAuth}'
     eventually "the cluster has converged" has_converged team 1
     output_is "$before" field msc team '{.status.access}'
