@@ -14,6 +14,8 @@ spec:
   replicas: 3
   storage: {size: 1Gi}
   pods: {resources: $resources}
+  auth: {enabled: false}
+  tls: {client: {mode: Disabled}}
   networkPolicy: {clientPodLabels: {app: client}}
   recovery: {memberReplacement: {unhealthyAfter: 60s, maxPerHour: 100}}
 YAML
@@ -111,10 +113,10 @@ a_control_plane_component_hangs() {
 }
 mapfile -t events < <(declare -F | sed -nE 's/^declare -f ((the|a|no)_.*)$/\1/p')
 
-# The cluster has no client TLS: the events delete its CA and root password, which would lock out
-# the clients for good.
+# The cluster has no client TLS or authentication: the events delete its CA and root password, which
+# would lock out the clients for good.
 step "the cluster under test is created" eval 'apply_spec && eventually "three members serve" all_ready'
-step "clients write and read" start_clients busy-clients https://busy:2379
+step "clients write and read" start_clients busy-clients http://busy:2379
 kill_operators() { while sleep $((RANDOM % 60)); do kill_operator; done; }
 kill_operators &
 operator_killer_pid=$!
