@@ -144,11 +144,12 @@ fn watch_disk(
     let mut reserve = Reserve::new(member_directory);
     let mut gauge = SpaceGauge::default();
     while !shortage.is_closed() {
-        let Some((store_bytes, has_downloads)) = member.upgrade().map(|member| {
-            (
-                member.keyspace.reader().logical_bytes(),
-                member.end_downloads.receiver_count() > 0,
-            )
+        let Some((store_bytes, size)) = member.upgrade().map(|member| {
+            let reader = member.keyspace.reader();
+            let has_downloads = member.end_downloads.receiver_count() > 0;
+            // A store that cannot be read also ends its downloads.
+            let size = has_downloads.then(|| reader.size().ok()).flatten();
+            (reader.logical_bytes(), size)
         }) else {
             return;
         };
@@ -161,7 +162,7 @@ fn watch_disk(
             free_bytes,
             free_bytes_min: reserve_bytes / 4 * 3,
             store_bytes,
-            has_downloads,
+            file_bytes_during_downloads: size.map(|size| size.physical_bytes),
         });
         shortage.send_if_modified(|before| std::mem::replace(before, now) != now);
         reserve.replenish(free_bytes, reserve_bytes);

@@ -16,8 +16,9 @@ pub(crate) struct Reading {
     pub(crate) free_bytes_min: u64,
     /// The store's logical size.
     pub(crate) store_bytes: u64,
-    /// Whether a client is downloading a snapshot, which keeps old data from being deleted.
-    pub(crate) has_downloads: bool,
+    /// The size of the store's files, if a client is downloading a snapshot. A download keeps old
+    /// data from being deleted.
+    pub(crate) file_bytes_during_downloads: Option<u64>,
 }
 
 /// Too little space is free.
@@ -32,6 +33,8 @@ pub(crate) struct Shortage {
 #[derive(Default)]
 pub(crate) struct SpaceGauge {
     free_bytes_before_downloads: u64,
+    /// The size of the store's files when the current downloads were first observed.
+    first_file_bytes: Option<u64>,
     last_shortage: Option<Shortage>,
 }
 
@@ -42,18 +45,26 @@ impl SpaceGauge {
             free_bytes,
             free_bytes_min,
             store_bytes,
-            has_downloads,
+            file_bytes_during_downloads,
         } = reading;
-        if !has_downloads {
+        // The client may be saving its snapshot to this disk, which leaves nothing to rewrite. So
+        // old data counts as piling up only if the store has taken 25 % of the lost space.
+        let is_piling_up = if let Some(file_bytes) = file_bytes_during_downloads {
+            let growth =
+                file_bytes.saturating_sub(*self.first_file_bytes.get_or_insert(file_bytes));
+            growth >= self.free_bytes_before_downloads.saturating_sub(free_bytes) / 4
+        } else {
             self.free_bytes_before_downloads = free_bytes;
-        }
+            self.first_file_bytes = None;
+            false
+        };
 
         // The store frees what piles up during a download by rewriting its files, which it does only
         // if the output fits into 3/4 of the free space. A disk that never had that much room must
         // still allow backups, so downloads may always use half of what was free.
         let half = self.free_bytes_before_downloads / 2;
         let for_rewrite = (free_bytes_min + store_bytes / 3 * 4).min(half);
-        let needed = if has_downloads {
+        let needed = if is_piling_up {
             free_bytes_min.max(for_rewrite)
         } else {
             free_bytes_min
@@ -80,18 +91,38 @@ mod tests {
     use super::*;
 
     /// Takes readings of the free MiB beside a store of 300 MiB. Returns whether each is a shortage,
-    /// and whether downloads have caused it.
-    fn shortages<const N: usize>(readings: [(u64, bool); N]) -> [Option<bool>; N] {
+    /// and whether downloads have caused it. `file_size` maps the free MiB to those of the store's
+    /// files.
+    fn shortages_with<const N: usize>(
+        file_size: fn(u64) -> u64,
+        readings: [(u64, bool); N],
+    ) -> [Option<bool>; N] {
         let mut gauge = SpaceGauge::default();
         readings.map(|(free, has_downloads)| {
             let (shortage, _) = gauge.update(Reading {
                 free_bytes: free << 20,
                 free_bytes_min: 96 << 20,
                 store_bytes: 300 << 20,
-                has_downloads,
+                file_bytes_during_downloads: has_downloads.then(|| file_size(free) << 20),
             });
             shortage.map(|shortage| shortage.is_due_to_downloads)
         })
+    }
+
+    /// The store's files take all the space that is not free.
+    fn shortages<const N: usize>(readings: [(u64, bool); N]) -> [Option<bool>; N] {
+        shortages_with(|free| 2300 - free, readings)
+    }
+
+    #[test]
+    fn a_snapshot_that_fits_can_be_saved_to_the_same_disk() {
+        assert_eq!(
+            shortages_with(
+                |_| 300,
+                [(500, false), (490, true), (200, true), (95, true)]
+            ),
+            [None, None, None, Some(true)]
+        );
     }
 
     #[test]
@@ -99,12 +130,13 @@ mod tests {
         assert_eq!(
             shortages([
                 (2000, false),
+                (1990, true),
                 (500, true),
                 (490, true),
                 (490, false),
                 (95, false)
             ]),
-            [None, None, Some(true), None, Some(false)]
+            [None, None, None, Some(true), None, Some(false)]
         );
     }
 
