@@ -10,9 +10,9 @@ use metastore_data_directory::health::Corruption;
 
 use crate::Member;
 
-/// The member serves again after this many checks in a row have found no intact voter, so that one
-/// slow response does not expose its data.
-const FAILED_CHECKS_MIN: u32 = 3;
+/// The member serves again after this many checks in a row have found no intact voter, so that
+/// neither a slow response nor an election exposes its data. That takes five election timeouts.
+const FAILED_CHECKS_MIN: u32 = 10;
 
 /// Maintains [`Member::wrong_data`] until the member stops.
 pub(crate) async fn monitor(member: Arc<Member>) {
