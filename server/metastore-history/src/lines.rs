@@ -107,7 +107,7 @@ pub async fn open_timelines(
 
 /// Keeps the timelines of a cluster, and the earlier ones of the clusters that it has replaced.
 ///
-/// A cluster can adopt one that began after it, such as a drill from before there were records.
+/// A cluster can adopt one that began after it, such as a drill that has since ended.
 /// That timeline must not follow the cluster's own, because readers prefer a later timeline, and
 /// the retention lets it supersede an earlier one.
 pub fn retain_line(timelines: &mut Vec<Timeline>, id: &str, ancestors: &BTreeSet<&str>) {

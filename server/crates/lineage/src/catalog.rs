@@ -208,6 +208,8 @@ impl Catalog {
             let mut newest = self.newest_state(&line.id).into_iter().chain([&line.state]);
             newest.any(|it| it.incarnation == state.incarnation && it.revision <= state.revision)
         };
+        // A restore that is repeated finds the record of its first attempt.
+        ids.retain(|id| *id != restore.id);
         ids.truncate(MAX_PREDECESSORS);
         Record {
             id: restore.id.to_owned(),
@@ -220,13 +222,18 @@ impl Catalog {
     }
 
     /// Returns a record for a running incarnation that was restored before there were records. It
-    /// replaces the other incarnations from that time, unless they go on writing. `None` if it has
-    /// a record or needs none, or if its revision shows that it started empty.
+    /// replaces the incarnations without a record whose files are all older than its own, unless
+    /// they go on writing. `None` if it has a record or needs none, or if its revision shows that
+    /// it started empty.
     pub fn adopt(&self, id: &str) -> Option<Record> {
         let state = self.newest_state(id)?;
         let others = self.states.iter().map(|it| it.incarnation.as_str());
         let others = others.filter(|it| *it != id && self.record_of(it).is_none());
-        let others: BTreeSet<_> = others.collect();
+        let own = self.states.iter().filter(|it| it.incarnation == id);
+        let oldest_ms = own.map(|it| it.time_ms).min()?;
+        let others: BTreeSet<_> = others
+            .filter(|it| self.last_seen(it).0 <= oldest_ms)
+            .collect();
         let was_restored = state.revision > EARLY_REVISION_BUMP;
         (was_restored && self.record_of(id).is_none() && !others.is_empty()).then(|| Record {
             id: id.to_owned(),

@@ -73,6 +73,24 @@ fn a_running_cluster_adopts_earlier_files_only_if_it_was_restored() {
 }
 
 #[test]
+fn a_running_cluster_does_not_adopt_one_that_ran_beside_it() {
+    let own = [1, 3].map(|hour| backup("b", hour, 1_000_000_005 + hour));
+    assert_eq!(
+        catalog(&[&own[0], &backup("a", 2, 5), &own[1]]).adopt("b"),
+        None
+    );
+}
+
+#[test]
+fn a_repeated_restore_does_not_replace_itself() {
+    let first = backup("a", 1, 5);
+    let mut catalog = catalog(&[&first]);
+    restore(&mut catalog, "b", &first, None);
+    restore(&mut catalog, "b", &first, None);
+    assert_eq!(catalog.records[1].replaces, catalog.records[0].replaces);
+}
+
+#[test]
 fn neither_a_wrong_clock_nor_a_return_to_a_volume_snapshot_hides_the_newest_backup() {
     let newest = backup("a", 2, 6);
     for other in [backup("a", 9000, 5), backup("a", 1, 7)] {
