@@ -65,4 +65,5 @@ pub mod testing {
     pub use crate::schedules::{may_come_back, reconcile_schedule, reconcile_schedule_once};
     pub use crate::telemetry::Telemetry;
     pub use crate::users::{UserAdmin, reconcile_user, sync_users};
+    pub use crate::waiting::last_lines;
 }

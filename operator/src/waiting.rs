@@ -56,7 +56,7 @@ fn container_waiting_reason(container: &ContainerStatus) -> Option<WaitingReason
 
 /// Returns as many whole lines from the end of `output` as fit into a message. If even the last line
 /// does not fit, its middle is left out: a log line starts with what failed, and ends with why.
-fn last_lines(output: &str) -> String {
+pub fn last_lines(output: &str) -> String {
     let mut tail = output.trim();
     while tail.chars().count() > MAX_MESSAGE_CHARS {
         let Some((_, rest)) = tail.split_once('\n') else {
@@ -96,19 +96,4 @@ where
         .filter(|e| e.reason.as_deref() != Some("FailedScheduling"))
         .max_by_key(time)?;
     newest.note
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_message_never_starts_in_the_middle_of_a_line() {
-        let lines = format!("{}\nfirst\nsecond\n", "x".repeat(MAX_MESSAGE_CHARS));
-        assert_eq!(last_lines(&lines), "first\nsecond");
-
-        let long = last_lines(&format!("old\nfailed {} because", "é".repeat(1000)));
-        assert!(long.starts_with("failed ") && long.ends_with(" because"));
-        assert_eq!(long.chars().count(), MAX_MESSAGE_CHARS + 1);
-    }
 }

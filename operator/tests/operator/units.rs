@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 use metastore_operator::testing::{
-    Telemetry, capabilities, check_crds, client_with_timeout, image_tag, is_superset,
+    Telemetry, capabilities, check_crds, client_with_timeout, image_tag, is_superset, last_lines,
     may_come_back, mirror_phase, missing_field, observe_pod, read_state, state_data,
     summarize_backups,
 };
@@ -502,4 +502,14 @@ fn a_missing_artifact_may_come_back_for_a_week() {
     assert!(check("ArtifactUnavailable", "2027-01-07T00:00:00Z"));
     assert!(!check("ArtifactUnavailable", "2027-01-09T00:00:00Z"));
     assert!(!check("Other", "2027-01-02T00:00:00Z"));
+}
+
+#[test]
+fn a_message_never_starts_in_the_middle_of_a_line() {
+    let lines = format!("{}\nfirst\nsecond\n", "x".repeat(400));
+    assert_eq!(last_lines(&lines), "first\nsecond");
+
+    let long = last_lines(&format!("old\nfailed {} because", "é".repeat(1000)));
+    assert!(long.starts_with("failed ") && long.ends_with(" because"));
+    assert_eq!(long.chars().count(), 401);
 }
