@@ -54,6 +54,7 @@ step "the cluster rejects unauthenticated clients" rejects_unauthenticated_clien
 as_shop() { kubectl exec deployment/shop -- metastorectl "$@"; }
 shop_is_denied() { { as_shop get "$1" 2>&1 || true; } | grep "permission denied"; }
 shop_sees_its_write() { as_shop put shop/greeting hello && kubectl logs deployment/shop | grep hello; }
+shop_has_lost_its_watch() { kubectl logs deployment/shop | grep "permission denied"; }
 connect_application() {
     sed 's/name: secure/name: example/' "$root/examples/kubernetes/application.yaml" | kubectl apply -f -
     kubectl wait --for=condition=Ready msu/shop --timeout="${timeout_seconds}s"
@@ -62,7 +63,7 @@ connect_application() {
     shop_is_denied greeting
 
     kubectl delete msu shop
-    eventually "the certificate gives no access" shop_is_denied shop/greeting
+    eventually "the certificate gives no access" shop_has_lost_its_watch
     kubectl delete deployment shop --wait=false
 }
 step "an application has a certificate of its own" connect_application
