@@ -82,8 +82,8 @@ test: ## run the quick tests that need no other servers or languages; SEED=N ove
 # The object store and upgrade tests, and that of all dial graphs, are only compiled. `make e2e`
 # runs them, as the suites `object-stores`, `upgrade` and `dial-graphs`.
 .PHONY: test-all
-test-all: test ## also run the doctests, the slow tests, and those that need etcd, clients in other languages, a browser or Helm
-	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --doc; $(TEST) --tests -- --ignored --skip upgrade:: --skip explore --skip every_dial_graph --skip take_screenshots; $(TEST) --test object_stores
+test-all: test ## also run the doctests, the slow tests, and those that need etcd, clients in other languages, a browser or Helm; SKIP="NAME…" leaves tests out
+	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --doc; $(TEST) --tests -- --ignored --skip upgrade:: --skip explore --skip every_dial_graph --skip take_screenshots $(addprefix --skip ,$(SKIP)); $(TEST) --test object_stores
 
 .PHONY: soak
 soak: ## run all tests repeatedly, with a fresh seed in each round: ROUNDS=20

@@ -25,6 +25,7 @@ unpacked=$output/run-$$
 
 # Each part, and its command. The results show the command, so a reader must be able to type it.
 parts=(
+    'test-all: METASTORE_TEST_EFFORT=3 make test-all'
     'conformance: make conformance'
     'kubernetes-integration: make conformance SUITES=kubernetes'
     'seeds: make simulate SEEDS=500 PROFILE=dev'
