@@ -95,8 +95,9 @@ mod tests {
     fn a_free_address_is_taken_only_with_the_data_of_its_owner() {
         const FREE: bool = true;
         const IN_USE: bool = false;
+        type Start = (Lineage, bool);
         // Whether the member has had the address, what its starts find, and the last result.
-        let cases: [(bool, &[(Lineage, bool)], bool); _] = [
+        let cases: [(bool, &[Start], bool); _] = [
             (false, &[(NeverMirrored, FREE)], false),
             (true, &[(NeverMirrored, FREE)], true),
             (

@@ -93,8 +93,8 @@ func (c *cluster) grantPrefix(role string, i int) error {
 	return errorOf(c.RoleGrantPermission(c.ctx, role, prefix, clientv3.GetPrefixRangeEnd(prefix), readWrite))
 }
 
-// checkKeptState adds rows to the table of compareCapacity. It fails if a member exits, returns another error, or
-// does not start again.
+// checkKeptState adds rows to the table of compareCapacity. It fails if a member exits, returns
+// another error, or does not start again.
 func checkKeptState(s server, namePattern *regexp.Regexp) {
 	defer func(limit int) { *memoryLimit = limit }(*memoryLimit)
 	*memoryLimit = max(*memoryLimit, keptStateMebibytes)

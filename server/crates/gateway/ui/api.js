@@ -7,8 +7,9 @@ const NO_LOGIN = { token: "", user: "", lastLogout: null };
 let token = "";
 // The name of the logged-in user. Empty without a login, even if a certificate names a user.
 export let user = "";
-// A duplicated tab has a copy of the login, and etcd's API cannot revoke a token. So a logout leaves
-// a mark in local storage, which all tabs share. A login is valid while that mark is unchanged.
+// A duplicated tab has a copy of the login, and etcd's API cannot revoke a token. So a logout
+// leaves a mark in local storage, which all tabs share. A login is valid while that mark is
+// unchanged.
 let lastLogout = null;
 const logoutKey = (name) => `${LOGIN_KEY} logout ${name}`;
 

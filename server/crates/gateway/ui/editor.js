@@ -98,7 +98,8 @@ export function editor(key, entry, renderDiff, signal) {
         });
       } catch (error) {
         if (Object(error).status === 412) {
-          // Without the newest version, there is nothing to overwrite. Saving again retries the read.
+          // Without the newest version, there is nothing to overwrite. Saving again retries the
+          // read.
           const newest = await store.read(key, 0, signal).catch(() => undefined);
           if (newest !== undefined) showConflict(newest ?? store.MISSING);
         }

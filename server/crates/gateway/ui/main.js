@@ -19,9 +19,9 @@ const VIEWS = {
 };
 const LOGIN_SELECTOR = "[aria-label='Log in']";
 const ALARMS = { NOSPACE: "store full", CORRUPT: "data differs" };
-// Polling intervals. The Overview and Maintenance poll most often, so that they show a failed member
-// or a new leader within two seconds. Other views only need to update the status badge. `hidden`
-// applies while the browser tab is hidden.
+// Polling intervals. The Overview and Maintenance poll most often, so that they show a failed
+// member or a new leader within two seconds. Other views only need to update the status badge.
+// `hidden` applies while the browser tab is hidden.
 const INTERVALS_MILLISECONDS = { overview: 1000, maintenance: 1000, others: 5000, hidden: 30000 };
 
 const main = document.querySelector("main");

@@ -26,7 +26,8 @@ export let isAvailable = true;
 // them.
 let settings = null;
 let startedAt = 0;
-// The most that the store has used since the NOSPACE alarm was raised, as far as this page has seen.
+// The most that the store has used since the NOSPACE alarm was raised, as far as this page has
+// seen.
 let sizeAtAlarm = 0;
 // The IDs of the members whose removal this page has requested, unless it is known to have failed.
 export const requestedRemovals = new Set();
