@@ -652,9 +652,9 @@ async fn a_member_with_a_stale_data_directory_catches_up() {
 }
 
 /// A member restored from a stale data directory helps elect a leader that lacks a write. The old
-/// leader, which has committed that write, must report the loss and exit.
+/// leader, which has committed that write, must report the fork and stay out of the cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
+async fn a_member_refuses_a_leader_that_lacks_a_committed_entry() {
     with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
@@ -679,7 +679,8 @@ async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
         cluster.members[lagging].restart().await;
         let old_leader = &mut cluster.members[leader];
         old_leader.respawn();
-        assert_exits_with(old_leader, "members have lost synced data").await;
+        wait_for_log(old_leader, &["refusing a peer whose history has forked"]).await;
+        wait_for_log(old_leader, &["catching up before serving clients"]).await;
         assert!(!old_leader.log().contains("ready to serve"));
     })
     .await;
