@@ -20,6 +20,11 @@ use crate::format::{Event, Packer, PrevKvBudget, unpack};
 /// 24 MiB, and all responses in flight below 96 MiB.
 const KEYS_PER_TXN: usize = 16;
 const READS_IN_FLIGHT_MAX: usize = 64;
+/// Values of one size tend to come together, so each round reads only as many as would take this
+/// much if they were as large as the largest of the last round.
+const ROUND_BYTES: usize = 4 << 20;
+/// The reads of the first round, and of a round of the largest values.
+const READS_IN_FLIGHT_MIN: usize = 4;
 /// How many events are decoded at a time.
 const ROUND_EVENTS_MAX: usize = 1024;
 /// [`PrevKvWatch::next`] returns at the end of a revision once it has this much.
@@ -37,6 +42,7 @@ pub struct PrevKvWatch {
     /// The previous values of the events up to this revision are compacted.
     compacted_revision: i64,
     keys_per_txn: usize,
+    reads_per_round: usize,
 }
 
 fn peekable(entries: Vec<Event>) -> Peekable<Box<dyn Iterator<Item = Event> + Send>> {
@@ -55,6 +61,7 @@ impl PrevKvWatch {
             budget: PrevKvBudget::default(),
             compacted_revision: 0,
             keys_per_txn: KEYS_PER_TXN,
+            reads_per_round: READS_IN_FLIGHT_MIN,
         }
     }
 
@@ -100,7 +107,7 @@ impl PrevKvWatch {
         let is_wanted = |event: &Event| only_revision.is_none_or(|only| only == event.revision());
 
         while events.len() < ROUND_EVENTS_MAX
-            && misses.len() < READS_IN_FLIGHT_MAX
+            && misses.len() < self.reads_per_round
             && let Some(mut event) = self.pending.next_if(is_wanted)
         {
             event.previous = cache.apply(&event);
@@ -131,6 +138,10 @@ impl PrevKvWatch {
             }
             match try_join_all(reads).await {
                 Ok(pairs) => {
+                    let sizes = pairs.iter().flatten().flatten().map(|it| it.value.len());
+                    self.reads_per_round = (ROUND_BYTES / sizes.fold(1, usize::max))
+                        .clamp(READS_IN_FLIGHT_MIN, READS_IN_FLIGHT_MAX);
+
                     for (position, pair) in misses.into_iter().zip(pairs.into_iter().flatten()) {
                         events[position].previous = pair;
                     }
