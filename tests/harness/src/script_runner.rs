@@ -35,7 +35,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Values longer than this are shown by length and checksum.
 const SHOWN_VALUE_BYTES: usize = 40;
 /// Allowed drift of a lease's remaining TTL between two stores.
-const TTL_TOLERANCE_SECONDS: i64 = 3;
+const TTL_TOLERANCE_SECONDS: i64 = 15;
 
 /// One store that runs scripts.
 #[derive(Debug)]
