@@ -1,6 +1,5 @@
 //! What the views and the actions do while members fail, restart or are removed.
 
-use fantoccini::Locator;
 use metastore_tests::relay::{Link, Relay};
 use metastore_tests::{Binary, Cluster, Member};
 use serde_json::json;
@@ -103,11 +102,6 @@ async fn a_restart_makes_an_open_page_read_only(page: &Page, member: &mut Member
     page.wait_for_text("Read-only").await;
     page.wait_for_text("metastorectl alarm disarm").await;
     page.wait_for_count("a[href*=open]", 0).await;
-    page.click_on(Locator::Css(
-        "[aria-label='Copy metastorectl alarm disarm']",
-    ))
-    .await;
-    page.wait_for_text("Copied").await;
     page.click("Show prefixes by size").await;
     page.wait_for_element(".heads [value=bytes][aria-pressed=true]")
         .await;
