@@ -28,8 +28,10 @@ pub struct Catalog {
 /// The current end of a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// The last incarnation that changed the data. It names the line.
+    /// The last incarnation that changed the data.
     pub id: String,
+    /// What chooses this line and no other. That is `id`, unless another line descends from it too.
+    pub name: String,
     /// The incarnations that were restored from it and wrote nothing, newest first.
     pub idle_successors: Vec<String>,
     /// The newest data.
@@ -57,10 +59,10 @@ impl fmt::Display for Line {
             ..
         } = self.state;
         let time = jiff::Timestamp::from_millisecond(time_ms).unwrap_or_default();
-        let id = &self.id;
+        let name = &self.name;
         write!(
             formatter,
-            "{id} (until {time:.0}, revision {revision}, {bytes} bytes)"
+            "{name} (until {time:.0}, revision {revision}, {bytes} bytes)"
         )
     }
 }
@@ -121,6 +123,7 @@ impl Catalog {
         // Data without a single write may still have users and roles.
         let line_of = |state: &State| Line {
             id: state.incarnation.clone(),
+            name: state.incarnation.clone(),
             idle_successors: Vec::new(),
             state: state.clone(),
         };
@@ -309,7 +312,7 @@ impl Catalog {
         let (time_ms, revision) = self.last_seen(id);
         Predecessor {
             id: id.to_owned(),
-            time_ms: if is_stopped { self.now_ms } else { time_ms },
+            time_ms: time_ms.max(if is_stopped { self.now_ms } else { 0 }),
             revision,
             is_stopped,
         }
@@ -326,14 +329,20 @@ impl Catalog {
             .fold((0, 0), |a, b| (a.0.max(b.0), a.1.max(b.1)))
     }
 
-    /// Whether an incarnation that this one was to replace has gone on writing to the store.
+    /// Whether an incarnation that a restore was to replace has gone on writing to the store. One
+    /// that was stopped does so if its user goes back to the old volumes.
     ///
     /// An upload that was in flight at the loss does not count, because its data is from before the
     /// restore. Nor does a clock that was ahead, because the record has the time that it showed.
+    fn has_gone_on(&self, predecessor: &Predecessor, record: &Record) -> bool {
+        // The restore follows the stop within seconds, and the archiver has another node's clock.
+        let margin_ms = i64::from(predecessor.is_stopped) * MAX_CLOCK_SKEW_MS;
+        self.last_seen(&predecessor.id).0 > predecessor.time_ms.max(record.started_ms) + margin_ms
+    }
+
+    /// Whether a restore has copied a line that was still running.
     fn is_fork(&self, record: &Record) -> bool {
-        record.replaces.iter().any(|it| {
-            !it.is_stopped && self.last_seen(&it.id).0 > it.time_ms.max(record.started_ms)
-        })
+        (record.replaces.iter()).any(|it| !it.is_stopped && self.has_gone_on(it, record))
     }
 
     /// Whether older data was restored into a new cluster that then wrote nothing. That may have
@@ -346,6 +355,7 @@ impl Catalog {
         let is_successor = !self.is_fork(record) && !self.is_unconfirmed_rollback(record);
         let replaced = record.replaces.iter();
         let replaced = replaced.filter(|it| it.is_stopped || is_successor);
+        let replaced = replaced.filter(|it| !self.has_gone_on(it, record));
         replaced.map(|it| it.id.as_str()).collect()
     }
 
@@ -357,6 +367,23 @@ impl Catalog {
                 .filter(|record| self.replaced_by(record).contains(&id))
                 .map(|record| record.id.as_str())
                 .collect()
+        })
+    }
+
+    /// Returns the incarnations that may have taken this one's place: its descendants, and the
+    /// forks that it has not outlived itself.
+    ///
+    /// If `b` and then `c` are restored from `a`, and `b` goes on, then one of them is a drill. The
+    /// store looks the same whichever it is.
+    fn possible_descendants(&self, id: &str) -> BTreeSet<&str> {
+        reachable(id, |id| {
+            let may_replace = |record: &&Record| {
+                let predecessor = record.replaces.iter().find(|it| it.id == id);
+                predecessor.is_some_and(|it| !self.has_gone_on(it, record))
+                    && !self.is_unconfirmed_rollback(record)
+            };
+            let records = self.records.iter().filter(may_replace);
+            records.map(|record| record.id.as_str()).collect()
         })
     }
 
@@ -375,7 +402,7 @@ impl Catalog {
 
     /// Returns the lines that lead through an incarnation.
     fn lines_from(&self, id: &str) -> Vec<Line> {
-        let descendants = self.descendants(id);
+        let descendants = self.possible_descendants(id);
         let mut lines = self.lines();
         lines.retain(|line| (line.members()).any(|it| it == id || descendants.contains(&**it)));
         lines
@@ -401,8 +428,11 @@ impl Catalog {
                 let record = self.record_of(id).filter(|_| !self.has_written(id))?;
                 Some(&record.restored_from)
             })?;
+        let is_contested = self.possible_descendants(id).len() > successors.len();
+        let newest = successors.first().filter(|_| is_contested);
         Some(Line {
             id: id.to_owned(),
+            name: newest.map_or(id, |record| &record.id).to_owned(),
             idle_successors: successors.iter().map(|it| it.id.clone()).collect(),
             state: state.clone(),
         })

@@ -156,3 +156,35 @@ fn replaced_data_does_not_come_back_when_its_successor_is_deleted() {
     catalog.states.pop();
     assert_eq!(catalog.choose(None), Err(Refusal::OnlyReplacedData));
 }
+
+#[test]
+fn a_recovery_during_a_drill_never_gives_the_stale_data_that_both_began_with() {
+    let first = backup("a", 1, 5);
+    let mut catalog = catalog(&[&first]);
+    restore(&mut catalog, "drill", &first, None);
+    restore(&mut catalog, "b", &first, None);
+    let (written, idle) = (backup("b", 21, 1001), backup("drill", 22, 1000));
+    catalog.states.extend([written.clone(), idle.clone()]);
+
+    let Err(Refusal::SeveralLines(lines)) = catalog.choose(Some("a")) else {
+        panic!("{:?}", catalog.choose(Some("a")));
+    };
+    let choices = lines.iter().map(|line| chosen(&catalog, Some(&line.name)));
+    assert_eq!(choices.collect::<Vec<_>>(), [idle, written]);
+}
+
+#[test]
+fn a_cluster_that_goes_back_to_its_old_volumes_is_no_longer_replaced() {
+    let (old, newest) = (backup("a", 1, 5), backup("a", 2, 6));
+    let mut catalog = catalog(&[&old, &newest, &backup("a", 9000, 4)]);
+    restore(&mut catalog, "b", &old, Some("a"));
+    assert_eq!(chosen(&catalog, None), old, "a wrong clock is no return");
+
+    let mut catalog = self::catalog(&[&old, &newest]);
+    restore(&mut catalog, "b", &old, Some("a"));
+    let returned = backup("a", 11, 7);
+    catalog.states.push(returned.clone());
+    assert_eq!(chosen(&catalog, Some("a")), returned);
+    assert_eq!(catalog.lines().len(), 2);
+    assert!(catalog.ancestors("b").is_empty());
+}
