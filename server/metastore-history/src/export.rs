@@ -381,7 +381,9 @@ impl Store {
                 self.rows(&mut |row| {
                     let key = row.key();
                     // The compacted rows come first, and all later ones are retained.
-                    let is_retained = retained.next().unwrap_or(true);
+                    // A row without a key is the placeholder of a revision bump. A store that has
+                    // several of them keeps them all, and its HashKV covers them.
+                    let is_retained = retained.next().unwrap_or(true) || key.is_empty();
                     if is_retained
                         && !self
                             .excluded_prefixes

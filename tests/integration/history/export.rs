@@ -160,3 +160,45 @@ async fn etcdutl_restores_exports_from_an_etcd_archive() {
     ))
     .await;
 }
+
+/// Each bump leaves a record without a key.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn the_export_of_a_store_whose_revision_was_bumped_twice_has_its_hash() {
+    with_test_timeout(async {
+        let original = ArchiveFixture::new().await;
+        original.put("a", "1").await;
+        let mut file = original.path("snapshot.db");
+        original.ctl(&["snapshot", "save", &file]);
+        for directory in ["once", "twice"].map(|name| original.path(name)) {
+            let mut restore = Command::new(tool("etcdutl"));
+            restore.args(["snapshot", "restore", &file, "--data-dir", &directory]);
+            restore.args([
+                "--bump-revision=1000",
+                "--mark-compacted",
+                "--skip-hash-check",
+            ]);
+            run_command(&mut restore).unwrap();
+            file = format!("{directory}/member/snap/db");
+        }
+        let directory = original.path("ours");
+        let mut restore = Command::new(metastoreutl());
+        restore.args(["snapshot", "restore", &file, "--skip-hash-check"]);
+        run_command(restore.args(["--data-dir", &directory])).unwrap();
+
+        let builder = MemberBuilder::new(Binary::MetaStore).data_dir(Path::new(&directory));
+        let setup = ArchiveFixture::with_member(builder.start().await);
+        let _archiver = setup.start_archiver("archiver", &[]);
+        let revision = setup.revision().await;
+        setup.wait_for_archive(revision).await;
+        let export = setup.path("export.db");
+        setup.run(&["export", &setup.source_flag(), &export]);
+        let restored = restore_metastore(&export).await;
+        let exported = restored.client().hash_kv(revision).await;
+        assert_eq!(
+            exported.unwrap().hash,
+            setup.client.hash_kv(revision).await.unwrap().hash
+        );
+    })
+    .await;
+}

@@ -82,6 +82,16 @@ async fn bump_revision_matches_etcdutl() {
                 "{engine}"
             );
         }
+
+        let bumped_file = dir.path("bumped.db");
+        super::save(&etcd, &bumped_file);
+        let mut summaries = Vec::new();
+        for binary in [Binary::Etcd, Binary::MetaStore] {
+            let bumped_twice = start_restored(binary, &bumped_file, &bump).await;
+            summaries.push(StoreSummary::fetch(&bumped_twice.client()).await);
+        }
+        assert_eq!(summaries[0], summaries[1]);
+
         let bump_only = try_run(
             &metastoreutl(),
             &["snapshot", "restore", to_str(&file), "--bump-revision=1"],

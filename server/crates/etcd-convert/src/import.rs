@@ -314,7 +314,7 @@ fn copy_buckets(
         importer.row(Table::Meta, key.clone(), record.clone());
     }
 
-    copy_history(database, &mut importer, progress)?;
+    copy_history(database, &mut importer, bumped_revision.is_some(), progress)?;
     if let Some(revision) = bumped_revision {
         importer.record(Revision::new(revision, 0), false, Bytes::new())?;
     }
@@ -525,14 +525,19 @@ pub fn auth_rows(
     }
 }
 
+/// An empty record is the placeholder of an earlier bump. To etcd, it is a version of the empty key,
+/// which the next bump supersedes and compacts.
 fn copy_history(
     database: &BoltFile,
     importer: &mut Importer,
+    is_bumped: bool,
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), ImportError> {
     for_each_row(database, "key", |key, value| {
         let (revision, tombstone) = parse_revision_key(database, key)?;
-        importer.record(revision, tombstone, Bytes::copy_from_slice(value))?;
+        if !(is_bumped && value.is_empty()) {
+            importer.record(revision, tombstone, Bytes::copy_from_slice(value))?;
+        }
         progress((key.len() + value.len()) as u64);
         Ok(())
     })
