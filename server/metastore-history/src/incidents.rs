@@ -173,7 +173,7 @@ pub async fn run(
         .chain(coverage.gaps)
         .for_each(|note| eprintln!("{note}"));
     anyhow::ensure!(
-        !coverage.has_damage,
+        !reader.has_skipped_files(),
         "the list is incomplete: files are damaged or missing"
     );
     Ok(())

@@ -46,7 +46,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use metastore_cli::text_file;
 use metastore_client::{Credentials, DialOptions};
+use metastore_network::endpoint::usable_endpoints;
 use metastore_network::tls::{ClientTls, TlsSettings};
 use metastore_object_stores::Location;
 
@@ -345,13 +347,13 @@ fn print(json_output: bool, result: &impl serde::Serialize, text: &str) -> anyho
 async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     let revert_flags = flags.revert_flags();
     let read = |path: &PathBuf| {
-        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+        text_file::read(path).with_context(|| format!("cannot read {}", path.display()))
     };
     let age_key = flags.age_key_file.as_ref().map(read).transpose()?;
     let scratch_dir = flags.scratch_dir.unwrap_or_else(std::env::temp_dir);
     let json_output = flags.write_out == "json";
 
-    let endpoints = flags.connection.endpoints.clone();
+    let endpoints = usable_endpoints(&flags.connection.endpoints);
     let options = flags.connection.options();
 
     match flags.command {
@@ -397,7 +399,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             };
 
             let omitted = show::run(&flags, &search).await?;
-            return Ok(exit_status(omitted, "object", "not printed"));
+            return Ok(exit_status(reader, omitted, "object", "not printed"));
         }
         Command::Log { keys, flags } => {
             let selection = keys.plain_selection()?;
@@ -421,12 +423,9 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             print(json_output, &summary, &summary.text)
         }
         Command::Completion { shell } => {
-            clap_complete::generate(
-                shell,
-                &mut Flags::command(),
-                "metastore-history",
-                &mut std::io::stdout(),
-            );
+            let (mut command, mut script) = (Flags::command(), Vec::new());
+            clap_complete::generate(shell, &mut command, "metastore-history", &mut script);
+            text::print(&String::from_utf8_lossy(&script));
             Ok(())
         }
     }?;
@@ -459,17 +458,27 @@ async fn run_undo(
     if json_output {
         print(true, &report, "")?;
     }
-    Ok(exit_status(report.not_written, "key", "not written"))
+    Ok(exit_status(
+        reader,
+        report.not_written,
+        "key",
+        "not written",
+    ))
 }
 
 /// Returns the exit status of a command that has omitted this many keys or objects, and reports
 /// them.
-fn exit_status(omitted: usize, noun: &str, outcome: &str) -> ExitCode {
-    if omitted == 0 {
+fn exit_status(reader: &Reader<'_>, omitted: usize, noun: &str, outcome: &str) -> ExitCode {
+    if omitted > 0 {
+        eprintln!("Incomplete: {} {outcome}", text::count(omitted, noun));
+    } else if reader.has_skipped_files() {
+        eprintln!(
+            "Incomplete: files of the archive are damaged or missing, so the search may have \
+             missed changes; to choose the restore point yourself, use --at"
+        );
+    } else {
         return ExitCode::SUCCESS;
     }
-
-    eprintln!("Incomplete: {} {outcome}", text::count(omitted, noun));
     ExitCode::from(EXIT_INCOMPLETE)
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, bail, ensure};
 use metastore_proto::KeyValue;
@@ -49,8 +50,6 @@ pub struct Coverage {
     pub oldest: i64,
     /// Descriptions of the revisions after `oldest` that were unavailable.
     pub gaps: Vec<String>,
-    /// Whether one of the gaps is due to a damaged or missing file of the archive.
-    pub has_damage: bool,
 }
 
 /// The selected keys at a restore point.
@@ -69,6 +68,7 @@ pub struct Reader<'a> {
     /// Where the newest timeline's readable files end.
     end: Option<TimelineEnd>,
     damage: Option<String>,
+    has_skipped_files: AtomicBool,
     continuity: Continuity,
 }
 
@@ -88,6 +88,7 @@ impl<'a> Reader<'a> {
             scratch_dir,
             end: None,
             damage: None,
+            has_skipped_files: AtomicBool::new(false),
             continuity,
         };
 
@@ -115,6 +116,11 @@ impl<'a> Reader<'a> {
             }
         }
         Ok(reader)
+    }
+
+    /// Whether any search so far has skipped a damaged or missing file of the archive.
+    pub fn has_skipped_files(&self) -> bool {
+        self.has_skipped_files.load(Ordering::Relaxed)
     }
 
     /// Whether the source may come from another cluster.
@@ -262,7 +268,6 @@ impl<'a> Reader<'a> {
         };
 
         let mut gaps = Vec::new();
-        let mut has_damage = false;
         let oldest = match self.source {
             Source::Cluster => {
                 self.cluster
@@ -322,7 +327,7 @@ impl<'a> Reader<'a> {
                     gaps.push(missing.to_string());
                 }
                 gaps.extend(self.damage.clone());
-                has_damage = !gaps.is_empty();
+                (self.has_skipped_files).fetch_or(!gaps.is_empty(), Ordering::Relaxed);
 
                 let next = first.max(last + 1);
                 // Events at the compact revision may be incomplete.
@@ -347,7 +352,6 @@ impl<'a> Reader<'a> {
             first: first_visited.unwrap_or_default(),
             oldest,
             gaps,
-            has_damage,
         })
     }
 

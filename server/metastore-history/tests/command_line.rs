@@ -26,3 +26,15 @@ fn the_binary_prints_its_version() {
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(stdout.contains(env!("CARGO_PKG_VERSION")), "{stdout}");
 }
+
+#[test]
+fn completion_does_not_panic_if_its_reader_has_gone() {
+    let (reader, writer) = std::io::pipe().expect("no pipe");
+    drop(reader);
+    let output = Command::new(env!("CARGO_BIN_EXE_metastore-history"))
+        .args(["completion", "bash"])
+        .stdout(writer)
+        .output()
+        .expect("spawn failed");
+    assert!(output.status.success(), "{output:?}");
+}

@@ -657,6 +657,51 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_search_that_skips_a_missing_file_is_incomplete() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
+        let from_flag = setup.source_flag();
+        let _archiver = setup.start_synced_archiver(&[]).await;
+        for key in ["a/1", "b", "c"] {
+            setup.put_and_archive(key, "old").await;
+        }
+        setup.ctl(&["del", "a/1"]);
+        setup.put_and_archive("d", "").await;
+        let commands = ["show prefix=a/", "undo --dry-run prefix=a/"];
+        let commands = commands.map(|command| format!("{command} {from_flag}"));
+        for command in &commands {
+            setup.run_with_status(command, 0);
+        }
+
+        fs::remove_file(&setup.files("000001/changes")[1]).unwrap();
+        for command in &commands {
+            let [_, errors] = setup.run_with_status(command, 3);
+            assert_contains(&errors, "damaged or missing");
+            setup.run_with_status(&format!("{command} --at=4"), 0);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_file_from_powershell_and_a_trailing_comma_in_the_endpoints_work() {
+    with_test_timeout(async {
+        let mut setup = ArchiveFixture::new().await;
+        setup.use_age_key(0);
+        let text = format!("\u{feff}{}\r\n", super::AGE_KEYS[0]);
+        let bytes: Vec<_> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        fs::write(setup.path("age.key"), bytes).unwrap();
+        let endpoints = format!("--endpoints={},", setup.member.endpoint());
+        let _archiver = setup.start_synced_archiver(&[&endpoints]).await;
+        let revision = setup.put_and_archive("a", "1").await;
+
+        setup.use_age_key(0);
+        assert_eq!(setup.export_at(&revision.to_string()), Ok(revision));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;

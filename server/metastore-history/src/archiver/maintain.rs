@@ -198,8 +198,16 @@ impl Line {
 /// so far.
 async fn list(archiver: &Archiver, number: u32) -> anyhow::Result<(Timeline, u64)> {
     let line = Line::list(archiver, number).await?;
+    let mut status = Status::from_timelines(&line.timelines, line.cluster_id.is_some());
+    // The snapshots of the clusters that this one has replaced do not restore any of its writes.
+    if let Some(id) = &line.cluster_id {
+        let mut own = line.timelines.iter().filter(|it| it.cluster_id() == *id);
+        status.from = status
+            .from
+            .filter(|_| own.any(|it| !it.snapshots.is_empty()));
+    }
     let mut progress = archiver.progress.lock();
-    progress.listed_status = Status::from_timelines(&line.timelines, line.cluster_id.is_some());
+    progress.listed_status = status;
     Ok((line.current()?.clone(), progress.uploaded_bytes))
 }
 
