@@ -17,6 +17,7 @@ mod size;
 mod status;
 mod watch;
 
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -30,6 +31,7 @@ use metastore_tests::binaries::{accessibility_checker, browser_driver};
 use metastore_tests::member::free_port;
 use metastore_tests::raw_http::HttpRequest;
 use metastore_tests::{Binary, Member, eventually, http, scaled_timeout, skip};
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::sync::Semaphore;
@@ -52,12 +54,20 @@ async fn run_browser_test(timeout: Duration, test: impl Future<Output = ()>) {
     metastore_tests::with_test_timeout(timeout, test).await;
 }
 
+/// chromedriver, in a process group of its own. Killing only the driver would leave its browser.
+struct Driver(KillOnDrop);
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        let _ = kill_process_group(Pid::from_child(&self.0.0), Signal::KILL);
+    }
+}
+
 /// A browser that shows the web UI of a member.
 struct Page {
     client: Client,
     address: String,
-    /// chromedriver.
-    _driver: KillOnDrop,
+    _driver: Driver,
     driver_port: u16,
     downloads: TempDir,
 }
@@ -82,8 +92,9 @@ impl Page {
             .arg(format!("--port={port}"))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
+            .process_group(0)
             .spawn()
-            .map(KillOnDrop)
+            .map(|child| Driver(KillOnDrop(child)))
             .unwrap();
 
         let downloads = tempfile::tempdir().unwrap();

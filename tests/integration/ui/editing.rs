@@ -38,9 +38,22 @@ async fn editing_loses_no_change_and_reports_every_outcome() {
         line_ends_are_kept(&page, &client).await;
         json_that_resembles_a_kubernetes_object_is_editable(&page, &client).await;
         the_history_continues_before_a_deletion(&page, &client).await;
+        a_request_that_the_browser_repeats_is_reported_as_done(&page, &client).await;
         page.close().await;
     })
     .await;
+}
+
+/// A browser sends a request again if its connection closes before the response.
+async fn a_request_that_the_browser_repeats_is_reported_as_done(page: &Page, client: &Client) {
+    let send_twice = "const send = fetch;
+        window.fetch = async (...request) => (await send(...request), send(...request))";
+    page.run_script(send_twice).await;
+    page.click("Keys").await;
+    page.click("New key").await;
+    page.submit(&[("key", "twice"), ("value", "once")]).await;
+    page.wait_for_text("Create twice: done").await;
+    assert_eq!(client.get("twice").await.unwrap().0.unwrap().version, 1);
 }
 
 async fn value_of(client: &Client, key: &'static str) -> String {
@@ -128,6 +141,13 @@ async fn line_ends_are_kept(page: &Page, client: &Client) {
     page.wait_for_text("version 3").await;
     page.click("History").await;
     page.wait_for_text("- one!\\r\n+ one!").await;
+
+    // Too many lines for an exact diff, with a change at each end.
+    let keeps_ends = r"return import('./editor.js').then(({ restoreLineEnds }) => {
+        const text = Array.from({ length: 3000 }, (_, i) => i + (i % 3 ? '\n' : '\r\n')).join('');
+        return restoreLineEnds(text, `top\n${text.replaceAll('\r', '')}bottom`).includes(text);
+    })";
+    assert_eq!(page.run_script(keeps_ends).await, json!(true));
     page.click("Value").await;
     page.choose("[aria-label=Format]", "Hex").await;
     page.wait_for_text("6f 6e 65 21 0a").await;

@@ -1,5 +1,6 @@
 //! What the views and the actions do while members fail, restart or are removed.
 
+use fantoccini::Locator;
 use metastore_tests::relay::{Link, Relay};
 use metastore_tests::{Binary, Cluster, Member};
 use serde_json::json;
@@ -65,6 +66,20 @@ async fn a_download_continues_in_other_views(page: &Page, relay: &Relay) {
         file.metadata()
     })
     .await;
+
+    // A proxy that speaks HTTP/1.0 to the member passes a broken response on as a whole one.
+    let drop_last_message = r"const send = fetch;
+        window.fetch = async (url, options) => {
+            const response = await send(url, options);
+            if (!url.endsWith('/snapshot')) return response;
+            return new Response((await response.text()).replace(/.*\n$/, ''));
+        }";
+    page.run_script(drop_last_message).await;
+    page.click("Maintenance").await;
+    page.click("Download …").await;
+    page.submit(&[]).await;
+    page.wait_for_text("failed. The download broke off").await;
+    page.click("Overview").await;
 }
 
 async fn a_large_write_is_not_mistaken_for_freed_space(page: &Page, member: &Member) {
@@ -102,6 +117,9 @@ async fn a_restart_makes_an_open_page_read_only(page: &Page, member: &mut Member
     page.wait_for_text("Read-only").await;
     page.wait_for_text("metastorectl alarm disarm").await;
     page.wait_for_count("a[href*=open]", 0).await;
+    let copy = Locator::Css("[aria-label='Copy metastorectl alarm disarm']");
+    page.click_on(copy).await;
+    page.wait_for_text("Copied").await;
     page.click("Show prefixes by size").await;
     page.wait_for_element(".heads [value=bytes][aria-pressed=true]")
         .await;

@@ -7,13 +7,15 @@ import { duration, h } from "./elements.js";
 /** @typedef {Error & { isOutcomeUnknown?: boolean }} Failure */
 /** @typedef {(text: string) => void} Report */
 /** @typedef {"running" | "done" | "failed" | "unknown"} State */
-/** @typedef {{ title: string, state: State, element: Element, controller: AbortController }} Action */
+/** @typedef {{ title: string, state: State, isCovered?: boolean, element: Element, controller: AbortController }} Action */
 
 const COLOURS = { running: "soft", done: "ok", failed: "bad", unknown: "warn" };
 
 const list = /** @type {HTMLElement} */ (document.querySelector("#outcomes"));
 /** @type {Set<Action>} */
 const actions = new Set();
+
+const openDialog = () => document.querySelector("dialog[open]");
 
 /** @param {(action: Action) => boolean} isObsolete */
 function dismiss(isObsolete) {
@@ -49,8 +51,11 @@ async function checkWritable() {
  */
 export async function perform(title, work, { onProgress, isRead = false, afterFailure } = {}) {
   if (isRunning(title)) throw new Error(`${title}: this is still in progress.`);
-  // The user has seen these outcomes. An unknown one stays, because it still needs to be checked.
-  dismiss((earlier) => earlier.title === title || ["done", "failed"].includes(earlier.state));
+  // The user has seen these outcomes, unless a dialog has covered them. An unknown one stays, because
+  // it still needs to be checked.
+  dismiss(({ state, isCovered }) => state === "done" || (state === "failed" && !isCovered));
+  for (const earlier of actions) earlier.isCovered = false;
+  const ownDialog = openDialog();
 
   const text = h("span.soft", `${title} …`);
   const button = h("button.quiet", { hidden: !isRead }, "Stop");
@@ -67,6 +72,7 @@ export async function perform(title, work, { onProgress, isRead = false, afterFa
   /** @type {(state: State, ...parts: (string | Node)[]) => void} */
   const finish = (state, ...parts) => {
     action.state = state;
+    action.isCovered = ![null, ownDialog].includes(openDialog());
     text.setAttribute("class", COLOURS[state]);
     text.replaceChildren(`${title}: `, ...parts);
     button.textContent = "Dismiss";

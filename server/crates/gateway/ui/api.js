@@ -14,7 +14,7 @@ let lastLogout = null;
 const logoutKey = (name) => `${LOGIN_KEY} logout ${name}`;
 
 // If the browser blocks storage, a login lasts until the next reload.
-function tryStorage(access) {
+export function tryStorage(access) {
   try {
     return access();
   } catch {
@@ -143,7 +143,8 @@ export async function* stream(path, message, signal) {
   try {
     for (;;) {
       const { done, value } = await reader.read().catch(failResponse);
-      if (done) return;
+      // With HTTP/1.0 between a proxy and the member, a response that breaks off seems to end.
+      if (done) return parts.join("").trim() && failResponse(new Error("unfinished message"));
       parts.push(value);
       if (!value.includes("\n")) continue;
       const lines = parts.join("").split("\n");

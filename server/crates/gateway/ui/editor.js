@@ -39,11 +39,19 @@ export function restoreLineEnds(original, edited) {
   let previousEnd = ends[0];
   /** @type {(string | undefined)[]} */
   let replacedEnds = [];
+  // The diff of a large value removes and adds even the lines that have not changed.
+  /** @type {Map<string, string[]>} */
+  const removedEnds = new Map();
   for (const [mark, line] of diffLines(original.replace(LINE_END, "\n"), edited)) {
     if (mark === " ") replacedEnds = [];
     if (mark !== "+") replacedEnds.push(ends[originalIndex++]);
-    if (mark === "-") continue;
-    const end = replacedEnds.shift() ?? previousEnd;
+    if (mark === "-") {
+      if (!removedEnds.has(line)) removedEnds.set(line, []);
+      removedEnds.get(line)?.push(ends[originalIndex - 1]);
+      continue;
+    }
+    const replacedEnd = replacedEnds.shift();
+    const end = (mark === "+" ? removedEnds.get(line)?.shift() : undefined) ?? replacedEnd ?? previousEnd;
     // CR and LF around an empty line would read as one line end.
     if (line || previousEnd !== "\r" || end !== "\n") previousEnd = end;
     parts.push(line, previousEnd);

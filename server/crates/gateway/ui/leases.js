@@ -1,7 +1,7 @@
 // The Leases view: leases and their attached keys.
 
 import { perform } from "./actions.js";
-import { call } from "./api.js";
+import { WRITE_TIMEOUT_MILLISECONDS, call } from "./api.js";
 import { fromBase64, show as formatKey } from "./bytes.js";
 import { openDialog, bar, count, duration, every, h, link, number, patch, steps, table } from "./elements.js";
 import { withRetries } from "./errors.js";
@@ -83,12 +83,16 @@ async function revoke({ id, keys }) {
   await openDialog(`${title}?`, effect, "Revoke", null, true, (_, onProgress) => {
     const confirmedCount = shownCount;
     const work = async () => {
-      const { keys: current } = await readLease(id).catch((error) => {
+      const timeout = () => AbortSignal.timeout(WRITE_TIMEOUT_MILLISECONDS);
+      const { keys: current } = await readLease(id, timeout()).catch((error) => {
         throw new Error(`${error.message} Nothing was revoked.`, { cause: error });
       });
       if (current.length > confirmedCount)
         throw new Error(`The lease now has ${count(current.length, "key")}. Nothing was revoked.`);
-      await call("lease/revoke", { ID: id });
+      await call("lease/revoke", { ID: id }, timeout()).catch((error) => {
+        // It has just expired, or the browser has repeated the request after a lost response.
+        if (!error.reason?.includes("lease not found")) throw error;
+      });
     };
     return perform(title, work, { onProgress });
   });

@@ -2,7 +2,17 @@
 // shortcuts.
 
 import "./actions.js";
-import { call, forgetLogin, isLoggedOutElsewhere, isProxied, logIn, logOut, readSettings, user } from "./api.js";
+import {
+  call,
+  forgetLogin,
+  isLoggedOutElsewhere,
+  isProxied,
+  logIn,
+  logOut,
+  readSettings,
+  tryStorage,
+  user,
+} from "./api.js";
 import { openDialog, h, setCommandUser, table } from "./elements.js";
 import { errorReporter, withRetries } from "./errors.js";
 import { update } from "./recent.js";
@@ -151,15 +161,17 @@ async function loadModule(name) {
   if (modules.has(name)) return modules.get(name);
   // A browser does not repeat a failed import, so first make sure that the member responds.
   await readSettings();
+  const reloadKey = `metastore-reload-${name}`;
   const module = await VIEWS[name][1]().catch(async (error) => {
     await readSettings();
     // The member has come back, and only a reload makes the browser fetch the file again.
-    if (currentView.name === name && !currentView.hasReloaded) {
-      currentView.hasReloaded = true;
+    if (currentView.name === name && tryStorage(() => !sessionStorage.getItem(reloadKey))) {
+      sessionStorage.setItem(reloadKey, "done");
       location.reload();
     }
     throw new Error("This view cannot be loaded. Reload the page.", { cause: error });
   });
+  tryStorage(() => sessionStorage.removeItem(reloadKey));
   modules.set(name, module);
   return module;
 }

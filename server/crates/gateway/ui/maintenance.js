@@ -10,6 +10,8 @@ import { requestedRemovals, revisionBefore } from "./recent.js";
 
 // A rough estimate. The real speed depends on the disk and the network.
 const SNAPSHOT_BYTES_PER_SECOND = 200 * 2 ** 20;
+// The last message of a snapshot is its SHA-256 digest.
+const SNAPSHOT_DIGEST_BYTES = 32;
 const RETENTION_SECONDS = { "the last 15 minutes": 885, "the last 5 minutes": 300, "only current values": 0 };
 const ALL_MEMBERS = "all, one at a time";
 const decimalId = (id) => BigInt(`0x${id}`).toString();
@@ -19,11 +21,14 @@ const send = (path, message) => call(path, message, AbortSignal.timeout(WRITE_TI
 async function download(report, signal) {
   const parts = [];
   let bytes = 0;
-  for await (const { blob } of stream("maintenance/snapshot", {}, signal)) {
+  let isComplete = false;
+  for await (const { blob, remaining_bytes: remaining } of stream("maintenance/snapshot", {}, signal)) {
     parts.push(fromBase64(blob));
     bytes += parts.at(-1).length;
+    isComplete = !Number(remaining ?? 0) && parts.at(-1).length === SNAPSHOT_DIGEST_BYTES;
     report(size(bytes));
   }
+  if (!isComplete) throw new Error("The download broke off, so nothing was saved.");
   const url = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
   h("a", { href: url, download: "snapshot.db" }).click();
   URL.revokeObjectURL(url);
@@ -63,12 +68,15 @@ async function defragment(members, report) {
   if (skipped.length) throw new Error(`Skipped for lack of a response: ${names(skipped)}.${progress()}`);
 }
 
-async function removeMember(id) {
+async function removeMember({ id, name }) {
   requestedRemovals.add(id);
   await send("cluster/member/remove", { ID: decimalId(id) }).catch((error) => {
+    // A browser repeats a request whose connection closes, so the first attempt may have removed it.
+    if (error.reason?.includes("member not found")) return;
     if (!error.isOutcomeUnknown) requestedRemovals.delete(id);
-    throw error;
+    throw Object.assign(error, { message: `${name}: ${error.message}` });
   });
+  return `${name} is no longer a member.`;
 }
 
 export async function show({ main, parameters, signal, reportError, status, isReadOnly, refreshStatus }) {
@@ -230,7 +238,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                     name: isUp ? name : `${name} (${isStarted ? "no response" : "not started yet"})`,
                   })),
                 ]),
-                run: ({ member }) => removeMember(member),
+                run: ({ member }) => removeMember(members.find(({ id }) => id === member)),
               },
           ]),
     ].filter(Boolean);

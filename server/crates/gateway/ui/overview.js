@@ -509,12 +509,16 @@ export async function show({ main, signal, status, isReadOnly }) {
     }
   });
 
+  let summaryText = "";
   function render() {
     const next = h("div", healthSummary(status, isReadOnly));
     for (const task of isReadOnly ? next.querySelectorAll("[data-task]") : [])
       if (TASK_COMMANDS[task.dataset.task]) task.replaceWith(command(TASK_COMMANDS[task.dataset.task]));
     // Update only on change, because screen readers announce every update.
-    if (summary.textContent !== next.textContent) summary.replaceChildren(...next.childNodes);
+    if (summaryText !== next.textContent) {
+      summaryText = next.textContent;
+      summary.replaceChildren(...next.childNodes);
+    }
     patch(
       events,
       status.events

@@ -196,7 +196,7 @@ export async function update() {
       ) => ({
         id,
         name: name || id,
-        host: peerUrls[0] && new URL(peerUrls[0]).hostname,
+        host: URL.canParse(peerUrls[0]) ? new URL(peerUrls[0]).hostname : peerUrls[0],
         address: clientUrls[0],
         isLocal: id === response.member,
         isStarted: Boolean(name) || response.is_anonymous,

@@ -101,13 +101,18 @@ export async function compareAndSwap(key, expected, bytes, report) {
     ? { request_put: { key: encodedKey, value: toBase64(bytes), lease: expected.lease } }
     : { request_delete_range: { key: encodedKey } };
   const conflict = expected.revision ? "Another client changed this key." : `${shorten(key)} already exists.`;
+  const isInEffect = (current) =>
+    bytes
+      ? current.revision && current.lease === expected.lease && bytesEqual(current.bytes, bytes)
+      : !current.revision;
   try {
-    const { succeeded } = await call(
+    const { succeeded, responses } = await call(
       "kv/txn",
-      { compare, success: [operation] },
+      { compare, success: [operation], failure: [{ request_range: { key: encodedKey } }] },
       AbortSignal.timeout(WRITE_TIMEOUT_MILLISECONDS),
     );
-    if (succeeded) return;
+    // A browser repeats a request whose connection closes, and the first attempt may have succeeded.
+    if (succeeded || isInEffect(toVersion(responses[0].response_range.kvs?.[0]) ?? MISSING)) return;
     throw new CallError(412, `${conflict} Nothing was written.`);
   } catch (error) {
     if (!error.isIndeterminate) throw error;
@@ -115,9 +120,9 @@ export async function compareAndSwap(key, expected, bytes, report) {
   report(
     "The outcome is unknown. The cluster did not confirm this change, but may still apply it. The result appears here when the cluster responds again.",
   );
-  const { revision, bytes: newest } = await readAfterBarrier(encodedKey);
-  if (revision === expected.revision) throw new Error("Nothing was written. Try again.");
-  if (bytes ? revision && bytesEqual(newest, bytes) : !revision) return;
+  const newest = await readAfterBarrier(encodedKey);
+  if (newest.revision === expected.revision) throw new Error("Nothing was written. Try again.");
+  if (isInEffect(newest)) return;
   const message = `${conflict} Its history shows whether your change was applied first.`;
   throw Object.assign(new CallError(412, message), { isOutcomeUnknown: true });
 }
