@@ -234,6 +234,8 @@ async fn backup_example_script_succeeds() {
         let ours = start_metastore("rocksdb").await;
         ours.client().put("greeting", "hello").await.unwrap();
 
+        std::fs::write(dir.path("backup.db"), "a real backup").unwrap();
+
         let bin_dir = metastoreutl().parent().unwrap().to_owned();
         let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/backup.sh");
         let output = Command::new("bash")
@@ -258,10 +260,15 @@ async fn backup_example_script_succeeds() {
                 .is_file()
         );
 
+        assert_eq!(
+            std::fs::read(dir.path("backup.db")).unwrap(),
+            b"a real backup"
+        );
+
         std::os::unix::fs::symlink(metastoreutl(), dir.path("etcdutl")).unwrap();
         let mut etcdutl = Command::new(dir.path("etcdutl"));
         etcdutl
-            .args(["snapshot", "restore", "backup.db"])
+            .args(["snapshot", "restore", "example.db"])
             .current_dir(dir.dir.path());
         let output = etcdutl.output().unwrap();
         assert!(
