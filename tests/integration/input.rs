@@ -268,3 +268,47 @@ async fn a_no_break_space_after_a_value_in_a_transaction_is_not_stored() {
     let value = stdout(ctl(&member).args(["get", "a", "--hex", "--print-value-only"]));
     assert_eq!(value, "\\x62\n");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_piped_password_loses_its_byte_order_mark_and_its_prompt_is_no_output() {
+    let member = MemberBuilder::new(Binary::MetaStore).start().await;
+    let mut command = ctl(&member);
+    command.args(["user", "add", "ann"]).stdin(Stdio::piped());
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let mut input = child.stdin.take().unwrap();
+    input
+        .write_all(b"\xef\xbb\xbfsecret\r\nsecret\r\n")
+        .unwrap();
+    drop(input);
+
+    let output = child.wait_with_output().unwrap();
+    assert_eq!(output.stdout, b"User ann created\n", "{output:?}");
+    assert!(output.stderr.starts_with(b"Password of ann: "));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn endpoints_may_be_on_lines_of_their_own() {
+    let member = MemberBuilder::new(Binary::MetaStore).start().await;
+    let mut command = Command::new(metastorectl());
+    command.arg(format!("--endpoints={0}\n{0}\n", member.endpoint()));
+    assert_eq!(stdout(command.args(["put", "a", "b"])), "OK\n");
+}
+
+#[test]
+fn a_flag_that_is_false_conflicts_with_nothing() {
+    let error = |value: &str| {
+        let mut command = Command::new(metastoreutl());
+        command.args([
+            "snapshot",
+            "restore",
+            "/nonexistent",
+            "--root-password-file=/nonexistent",
+        ]);
+        let output = command.arg(format!("--disable-auth={value}")).output();
+        String::from_utf8(output.unwrap().stderr).unwrap()
+    };
+    assert!(error("true").contains("cannot be used with"));
+    assert!(error("false").contains("No such file"));
+    assert!(stdout(Command::new(metastoreutl()).args(["version", "x"])).contains("version"));
+}

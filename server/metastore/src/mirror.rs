@@ -14,6 +14,7 @@ use metastore_data_directory::identity::SeedMember;
 use metastore_grpc::rpc;
 use metastore_keyspace::Keyspace;
 use metastore_mirror::{Seed, SourceCluster};
+use metastore_network::endpoint::usable_endpoints;
 use metastore_network::tls::ClientTls;
 use metastore_options::{Config, MirrorSettings};
 use metastore_proto::etcdserverpb::{AlarmRequest, AlarmResponse};
@@ -63,7 +64,7 @@ fn source_client(settings: &MirrorSettings) -> Result<Arc<SourceCluster>, RunErr
         keepalive_timeout: KEEPALIVE_TIMEOUT,
         ..DialOptions::default()
     };
-    SourceCluster::new(&settings.endpoints, options)
+    SourceCluster::new(&usable_endpoints(&settings.endpoints), options)
         .map_err(|error| RunError::Fatal(format!("--mirror-endpoints: {error}")))
 }
 

@@ -266,7 +266,8 @@ impl Arguments {
     /// one of the variables is not set.
     pub fn list(&self, name: &str) -> Vec<String> {
         self.text(name)
-            .split(',')
+            .trim_end()
+            .split([',', '\n'])
             .map(|part| list_item(part).to_owned())
             .collect()
     }

@@ -22,15 +22,14 @@ pub fn prompt_password(prompt: &str) -> Result<String, Failure> {
         // This fails only if stdin is no longer a terminal, and then there is no echo.
         let _ = tcsetattr(&stdin, OptionalActions::Flush, &no_echo);
     }
-    let mut line = String::new();
-    let read = stdin.lock().read_line(&mut line);
+    let read = read_line();
     if let Some(original) = &original {
         let _ = tcsetattr(&stdin, OptionalActions::Flush, original);
         eprintln!();
     }
     match read {
-        Ok(0) => Err(Failure::error("EOF")),
-        Ok(_) => Ok(line.trim_end_matches(['\r', '\n']).to_owned()),
+        Ok(line) if line.is_empty() => Err(Failure::error("EOF")),
+        Ok(line) => Ok(line.trim_end_matches(['\r', '\n']).to_owned()),
         Err(error) => Err(Failure::error(error.to_string())),
     }
 }
@@ -56,14 +55,21 @@ pub fn prompt_new_password(user: &str) -> Result<String, Failure> {
     Ok(password)
 }
 
+/// Reads a line of stdin, which may be a file that begins with a byte order mark.
+fn read_line() -> std::io::Result<String> {
+    let mut line = Vec::new();
+    std::io::stdin().lock().read_until(b'\n', &mut line)?;
+    metastore_cli::text_file::decode(&line)
+}
+
 /// Reads the first word of stdin.
 ///
 /// # Errors
 /// A [`Failure`] if stdin cannot be read, or its first line is not valid UTF-8.
 pub fn read_word() -> Result<String, Failure> {
-    let mut line = String::new();
-    let read = std::io::stdin().lock().read_line(&mut line);
-    read.map_err(|error| Failure::error(format!("cannot read standard input: {error}")))?;
+    let line = read_line();
+    let line =
+        line.map_err(|error| Failure::error(format!("cannot read standard input: {error}")))?;
     Ok(line.split_whitespace().next().unwrap_or("").to_owned())
 }
 

@@ -143,7 +143,7 @@ enum Command {
     /// Converts an etcd data directory to MetaStore, or a snapshot to an etcd data directory
     Migrate(MigrateArguments),
     /// Prints the version
-    Version,
+    Version(IgnoredArguments),
     /// Prints a completion script
     Completion {
         /// bash, elvish, fish, powershell or zsh
@@ -209,7 +209,7 @@ struct RestoreArguments {
     disable_auth: bool,
     /// Enable authentication, and set root's password from this file; other users and roles are
     /// kept
-    #[arg(long, conflicts_with = "disable_auth")]
+    #[arg(long)]
     root_password_file: Option<PathBuf>,
     /// Accepted for compatibility with etcdutl; has no effect
     #[arg(long, hide = true)]
@@ -323,7 +323,8 @@ fn execute(cli: CommandLine) -> Result<(), Failure> {
             output,
         } => recover::run(&data_dir, &wal_dir, output.as_deref()),
         Command::Migrate(arguments) => migrate::run(&arguments),
-        Command::Version => {
+        Command::Version(ignored) => {
+            ignored.warn();
             print_line(format!(
                 "metastoreutl version: {}",
                 version::METASTORE_VERSION

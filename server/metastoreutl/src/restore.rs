@@ -32,6 +32,10 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         wal_dir,
         ..
     } = arguments;
+    if arguments.disable_auth && arguments.root_password_file.is_some() {
+        let text = "--root-password-file cannot be used with --disable-auth";
+        return Err(Failure::bad_arguments(text));
+    }
     let cluster = RestoredCluster::new(member)?;
     let data_directory = data_dir.clone().unwrap_or_else(|| {
         let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());

@@ -192,9 +192,18 @@ impl Mirror {
         };
 
         let mut responses = Watch::new(source, create);
-        while let Some(response) = responses.next().await? {
+        let mut next_revision = start_revision;
+        loop {
+            let response = responses.next().await.map_err(Failure::from);
+            let response = response
+                .and_then(|it| it.ok_or_else(|| Failure::error("the source ended the watch")));
+            let response = response.map_err(|failure| with_resume_hint(failure, next_revision))?;
             if response.compact_revision != 0 {
-                return Err(Failure::error(EtcdError::Compacted.text()));
+                let hint = "empty the destination before you start again, because keys that were \
+                            deleted in the meantime would stay there";
+                return Err(
+                    Failure::error(EtcdError::Compacted.text()).with_hint(Some(hint.into()))
+                );
             }
 
             let mut operations = Vec::new();
@@ -225,8 +234,8 @@ impl Mirror {
                 self.copied_key_count.fetch_add(1, Ordering::Relaxed);
             }
             self.commit(&mut operations, last_revision).await?;
+            next_revision = next_revision.max(last_revision + 1);
         }
-        Err(Failure::error("the source ended the watch"))
     }
 
     /// Writes changes of one revision. A write whose response is lost is not repeated: the first
@@ -244,13 +253,14 @@ impl Mirror {
             ..Default::default()
         };
         let result = self.destination.kv().txn(request).await;
-        result.map_err(|status| {
-            let hint = format!(
-                "continue with --rev={revision}; without it, keys that were deleted in the \
-                 meantime stay in the destination"
-            );
-            Failure::from(status).with_hint(Some(hint))
-        })?;
+        result.map_err(|status| with_resume_hint(status.into(), revision))?;
         Ok(())
     }
+}
+
+fn with_resume_hint(failure: Failure, revision: i64) -> Failure {
+    failure.with_hint(Some(format!(
+        "continue with --rev={revision}; without it, keys that were deleted in the meantime stay \
+         in the destination"
+    )))
 }
