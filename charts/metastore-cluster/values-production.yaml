@@ -8,6 +8,11 @@
 fullnameOverride: store
 spec:
   replicas: 3
+  # After the loss of the cluster, these same values restore its newest data.
+  bootstrap:
+    restore:
+      latestOrEmpty:
+        storeRef: {name: store}
   storage:
     # The storage quota is 20% of this size.
     size: 20Gi
@@ -34,6 +39,7 @@ backupStore:
 backups:
   nightly:
     schedule: "0 3 * * *"
+    immediate: true
 users:
   - name: app
     permissions:

@@ -88,8 +88,8 @@ impl AgentSettings {
         let Some(file) = &self.key_file else {
             return Ok(None);
         };
-        let key = std::fs::read_to_string(file);
-        let message = "the store's encryption Secret has no age.key";
+        let key = metastore_cli::text_file::read(file);
+        let message = "cannot read age.key in the store's encryption Secret";
         Ok(Some(key.context(message)?))
     }
 }

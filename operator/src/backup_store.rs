@@ -116,7 +116,7 @@ pub async fn list_clusters(store: &dyn ObjectStore) -> anyhow::Result<Vec<String
 
 /// Returns the directory `<namespace>/<cluster>` of an artifact. `None` if its path is too short,
 /// because it was put there by hand.
-pub(crate) fn directory_of(artifact: &str) -> Option<&str> {
+pub fn directory_of(artifact: &str) -> Option<&str> {
     artifact.rsplitn(3, '/').nth(2)
 }
 

@@ -590,10 +590,10 @@ fn the_production_values_give_a_closed_cluster_with_backups() {
     assert_eq!(access.client_tls_mode, ClientTlsMode::Required);
     assert_eq!(cluster.spec.replicas, 3);
     assert_eq!(cluster.spec.deletion.policy, RetainPolicy::Retain);
-    assert_eq!(
-        cluster.spec.history.unwrap().store_ref.name,
-        cluster.metadata.name.unwrap()
-    );
+    let store = cluster.metadata.name.unwrap();
+    let recovery = cluster.spec.bootstrap.latest_or_empty().unwrap();
+    assert_eq!(recovery.store_ref.name, store);
+    assert_eq!(cluster.spec.history.unwrap().store_ref.name, store);
 }
 
 #[test]

@@ -13,6 +13,9 @@ use super::{AgentSettings, download_artifact, history, open_store, restore_and_c
 use crate::backup_store;
 use crate::kubernetes::format_error_chain;
 
+/// An archive has no change that is this much later than its heartbeat, which is written each minute.
+const MAX_HEARTBEAT_AGE_MS: i64 = 600_000;
+
 /// Data in a snapshot file.
 pub(super) struct Fetched {
     pub(super) state: State,
@@ -28,8 +31,8 @@ pub(super) struct Catalogs {
     pub(super) own: Catalog,
     /// That of the data, if it is another one.
     pub(super) other: Option<Catalog>,
-    /// The incarnations whose archive is unreadable, with the errors.
-    unreadable: Vec<(String, anyhow::Error)>,
+    /// The ends of the timelines that are unreadable, with the errors.
+    unreadable: Vec<(State, anyhow::Error)>,
 }
 
 impl Catalogs {
@@ -92,11 +95,11 @@ fn source_directory(settings: &AgentSettings) -> Option<&str> {
 }
 
 /// Extends the last timeline of each incarnation to its exact end, which only its change files
-/// show. Returns the incarnations for which that has failed.
+/// show. Returns the ends for which that has failed.
 async fn add_last_changes(
     settings: &AgentSettings,
     catalog: &mut Catalog,
-) -> Vec<(String, anyhow::Error)> {
+) -> Vec<(State, anyhow::Error)> {
     let mut errors = Vec::new();
     let mut done = Vec::new();
     for state in catalog.states.iter_mut().rev() {
@@ -112,7 +115,7 @@ async fn add_last_changes(
                     state.time_ms = state.time_ms.max(time.as_millisecond());
                     state.revision = state.revision.max(revision);
                 }
-                Err(error) => errors.push((state.incarnation.clone(), error)),
+                Err(error) => errors.push((state.clone(), error)),
             }
         }
     }
@@ -149,11 +152,14 @@ pub(super) async fn fetch(
         check_has_no_changes(settings, &*open_store(&settings.store)?).await?;
         return Ok(None);
     };
-    // The archive may be newer than the line's newest backup.
-    let mut unreadable = catalogs.unreadable.iter();
-    if let Some((id, error)) = unreadable.find(|(id, _)| line.members().any(|it| it == id)) {
+    let may_be_newer = |end: &State| {
+        line.members().any(|id| *id == end.incarnation)
+            && end.time_ms + MAX_HEARTBEAT_AGE_MS > line.state.time_ms
+    };
+    if let Some((end, error)) = catalogs.unreadable.iter().find(|it| may_be_newer(&it.0)) {
         bail!(
-            "cannot read the history archive of the cluster {id}: {}",
+            "cannot read the history archive of the cluster {}, which may have the newest data: {}",
+            end.incarnation,
             format_error_chain(error)
         );
     }

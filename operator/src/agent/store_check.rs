@@ -78,7 +78,10 @@ async fn check_newest_backup(
     catalog: &Catalog,
 ) -> anyhow::Result<()> {
     let line = catalog.choose(Some(&settings.cluster_id)).ok().flatten();
-    if let Some(Source::Backup(name)) = line.map(|line| line.state.source)
+    // A cluster with several stores has been restored from only one of them.
+    let state = line.map(|line| line.state);
+    let state = state.filter(|it| settings.latest_or_empty || catalog.states.contains(it));
+    if let Some(Source::Backup(name)) = state.map(|state| state.source)
         && !check_artifact(settings, store, &name).await?
     {
         bail!("{name} is not in the store, and there is no newer backup");

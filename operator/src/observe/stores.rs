@@ -28,8 +28,19 @@ pub(crate) async fn observe(
     };
     let archive = cluster.spec.history.iter().map(|it| &it.store_ref.name);
     let store_names: BTreeSet<_> = archive.chain(&observed.backups.schedule_stores).collect();
-    let restore = cluster.spec.bootstrap.restore.as_ref();
-    let latest = restore.and_then(|restore| restore.latest_or_empty.as_ref());
+    let latest = cluster.spec.bootstrap.latest_or_empty();
+    let recovery_store = match latest {
+        Some(latest) => (context.backup_store(cluster.namespace, &latest.store_ref.name))
+            .await?
+            .ok(),
+        None => None,
+    };
+    // A cluster's first data can begin a second line, so it calls for another check.
+    let history = observed.previous_status.history.as_ref();
+    let has_stored_data = (
+        observed.backups.last_verified.is_some(),
+        history.is_some_and(|it| it.last_verified.is_some()),
+    );
     let account = &cluster.spec.pods.service_account;
     let secrets: Api<Secret> = context.api(cluster.namespace);
 
@@ -48,7 +59,14 @@ pub(crate) async fn observe(
                 None => missing_secret = Some(secret.to_owned()),
             }
         }
-        let settings_hash = short_hash(&json!([spec, versions, cluster_id, latest, account]));
+        let settings_hash = short_hash(&json!([
+            spec,
+            versions,
+            cluster_id,
+            latest,
+            account,
+            has_stored_data
+        ]));
 
         // Each check has a Job of its own, so that no result counts twice.
         let mut checks = observed.previous_status.stores.iter();
@@ -70,6 +88,9 @@ pub(crate) async fn observe(
             name: name.clone(),
             job: job.await?,
             job_name,
+            is_recovery_source: recovery_store
+                .as_ref()
+                .is_some_and(|it| it.has_same_files(&spec)),
             spec,
             missing_secret,
             settings_hash,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::IntoResponse;
 use futures::StreamExt;
 use k8s_openapi::jiff::Timestamp;
@@ -51,16 +51,16 @@ async fn faulty_member(disconnects: bool) -> MemberClient {
     MemberClient::new(&url, "localhost", None).unwrap()
 }
 
-/// Runs a command of the agent, with `dir` as its backup store and scratch space. Returns the
-/// termination message, as `Err` if the command failed. `settings.environment` has extra variables.
-pub(crate) async fn run_agent(dir: &Path, command: &str, changes: Value) -> Result<String, String> {
+/// Prepares a command of the agent, with `dir` as its backup store and scratch space.
+/// `changes.environment` has extra variables.
+fn agent(dir: &Path, command: &str, changes: &Value) -> tokio::process::Command {
     let config = "initial-cluster-state: \"new\"\ninitial-cluster-token: \"t\"\n";
     std::fs::write(dir.join("config"), config).unwrap();
     let mut settings = json!({
         "store": {"pvc": {"claimName": "b"}}, "name": "m", "peerUrl": "http://localhost:2380",
         "scratchDirectory": dir, "dataDirectory": dir.join("data"), "configFile": dir.join("config"),
     });
-    json_patch::merge(&mut settings, &changes);
+    json_patch::merge(&mut settings, changes);
 
     let mut agent = tokio::process::Command::new("metastore-operator");
     agent
@@ -72,7 +72,12 @@ pub(crate) async fn run_agent(dir: &Path, command: &str, changes: Value) -> Resu
     for (name, value) in settings["environment"].as_object().into_iter().flatten() {
         agent.env(name, value.as_str().unwrap());
     }
-    let status = agent.output().await.unwrap().status;
+    agent
+}
+
+/// Runs an [`agent`]. Returns the termination message, as `Err` if the command failed.
+pub(crate) async fn run_agent(dir: &Path, command: &str, changes: Value) -> Result<String, String> {
+    let status = agent(dir, command, &changes).output().await.unwrap().status;
     let message = std::fs::read_to_string(dir.join("message")).unwrap();
     if status.success() {
         Ok(message)
@@ -377,6 +382,50 @@ async fn snapshot_is_uploaded_if_the_cluster_becomes_unusable_before_its_hash() 
     let report: BackupReport = serde_json::from_str(&report).unwrap();
     assert_eq!((report.revision, report.hash_kv), (2, None));
     assert!(dir.join(report.artifact).exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn evicted_backup_aborts_its_upload() {
+    let (sender, mut requests) = tokio::sync::mpsc::unbounded_channel();
+    let stalled_bucket = async move |method: Method| {
+        sender.send(method.clone()).unwrap();
+        match method {
+            Method::POST => "<Result><UploadId>1</UploadId></Result>".into_response(),
+            Method::PUT => std::future::pending().await,
+            Method::DELETE => StatusCode::NO_CONTENT.into_response(),
+            _ => StatusCode::NOT_FOUND.into_response(),
+        }
+    };
+    let bucket = crate::spawn_server(axum::Router::new().fallback(stalled_bucket)).await;
+
+    // An upload has several parts only if it exceeds 10 MiB after compression.
+    let member = MemberBuilder::new(server_under_test()).start().await;
+    for key in 0..11 {
+        let mut value = vec![0_u8; 1 << 20];
+        rand::fill(&mut value[..]);
+        member.client().put(key.to_string(), value).await.unwrap();
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let mut settings = backup_settings(directory.path(), &member, ":");
+    let changes = json!({
+        "store": {"s3": {"bucket": "b", "endpoint": bucket, "region": "region"}},
+        "environment": {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"},
+    });
+    json_patch::merge(&mut settings, &changes);
+    settings["store"]["pvc"] = Value::Null;
+
+    let mut command = agent(directory.path(), "backup", &settings);
+    let mut backup = command.kill_on_drop(true).spawn().unwrap();
+    tokio::select! {
+        () = async { while requests.recv().await != Some(Method::PUT) {} } => {}
+        status = backup.wait() => panic!("the backup has ended early: {status:?}"),
+    }
+    let mut kill = tokio::process::Command::new("sh");
+    kill.args(["-c", &format!("kill {}", backup.id().unwrap())]);
+    assert!(kill.status().await.unwrap().success());
+
+    assert_eq!(backup.wait().await.unwrap().code(), Some(1));
+    assert_eq!(requests.try_recv(), Ok(Method::DELETE));
 }
 
 #[tokio::test]

@@ -191,6 +191,48 @@ async fn the_newer_of_a_backup_and_the_archive_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_unreadable_archive_stops_a_recovery_only_if_it_may_have_the_newest_data() {
+    let store = Store::new();
+    let cluster = Running::empty().await;
+    store.archive(&cluster, Some("archived")).await;
+    cluster.put("backed up").await;
+    let artifact = store.back_up(&cluster, "a").await;
+
+    // As after the archive's key has been dropped.
+    let changes = store.0.path().join("n/c/history/000001/changes");
+    for file in std::fs::read_dir(changes).unwrap() {
+        std::fs::write(file.unwrap().path(), "age-encryption.org/v1\n").unwrap();
+    }
+    let error = store.recover(None).await.err().unwrap();
+    assert!(error.contains("may have the newest data"), "{error}");
+
+    let file = store.0.path().join(format!("{artifact}.manifest.json"));
+    let mut manifest: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    manifest["createdAt"] = json!(k8s_openapi::jiff::Timestamp::now() + Duration::from_hours(1));
+    std::fs::write(file, manifest.to_string()).unwrap();
+    assert_eq!(
+        store.recover(None).await.unwrap().get().await.0,
+        "backed up"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_store_need_not_have_the_backup_that_was_restored() {
+    let (store, second_store) = (Store::new(), Store::new());
+    let first = Running::empty().await;
+    first.put("good").await;
+    let artifact = store.back_up(&first, "a").await;
+    let in_place = json!({"artifact": artifact, "replaces": first.id});
+    let second = store.restore(in_place).await.unwrap();
+
+    let settings = json!({"clusterId": second.id, "origin": {"lineage": second.record}});
+    let report = second_store.agent("check-store", settings.clone()).await;
+    assert_eq!(report.unwrap(), "null");
+    let report = second_store.check(&second, settings).await.unwrap();
+    assert!(report.contains("is not in the store"), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_empty_replacement_is_ignored_until_it_writes_and_then_needs_a_choice() {
     let store = Store::new();
     let original = Running::empty().await;

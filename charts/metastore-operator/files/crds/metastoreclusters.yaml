@@ -93,8 +93,9 @@ spec:
                 default:
                   new: {}
                 description: |-
-                  Source of the initial data. Immutable, except that `restore` may be removed, and that
-                  `line`, `bumpRevision` and `mirror.allowAnonymousClients` may change.
+                  Source of the initial data. Immutable, except that `restore` may be removed, that
+                  `restore.latestOrEmpty` may be set, and that `line`, `bumpRevision` and
+                  `mirror.allowAnonymousClients` may change.
                 properties:
                   mirror:
                     description: |-
@@ -138,7 +139,9 @@ spec:
                     - endpoints
                     type: object
                   new:
-                    description: Starts an empty cluster.
+                    description: |-
+                      Starts an empty cluster. This is the default, and is ignored beside `restore.latestOrEmpty`,
+                      so that applying a manifest can add that to an existing cluster.
                     nullable: true
                     type: object
                   restore:
@@ -170,7 +173,7 @@ spec:
                           The newest data in a backup store, from a backup or from the history archive, or an empty
                           cluster if there is none. If PVCs remain from an earlier cluster with this name, their data
                           is used instead. The same manifest therefore works for the first install, a reinstall and
-                          disaster recovery.
+                          disaster recovery. Mutable, and it can replace any other `bootstrap` of a running cluster.
                         nullable: true
                         properties:
                           cluster:
@@ -183,7 +186,7 @@ spec:
                             description: |-
                               The line to restore if the store has several, such as a cluster and its empty replacement.
                               The value is a quoted cluster ID, as the Ready condition lists it. It follows the later
-                              restores of that cluster. Mutable.
+                              restores of that cluster.
                             maxLength: 64
                             nullable: true
                             pattern: ^[-._0-9A-Za-z]+$
@@ -270,7 +273,7 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - message: exactly one of new, restore and mirror must be set
-                  rule: "[has(self.new), has(self.restore), has(self.mirror)].filter(x, x).size() == 1"
+                  rule: "[has(self.new) && !(has(self.restore) && has(self.restore.latestOrEmpty)), has(self.restore), has(self.mirror)].filter(x, x).size() == 1"
               clusterDomain:
                 default: ""
                 description: |-
@@ -6002,8 +6005,8 @@ spec:
               message: "replicas must be 1, 3, 5 or 7: an even number survives no more failures than the odd number below it"
               rule: self.replicas in [1, 3, 5, 7]
             - fieldPath: .bootstrap
-              message: "bootstrap is immutable, except that restore may be removed, and that line, bumpRevision and mirror.allowAnonymousClients may change: create a new cluster instead"
-              rule: "self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.restore) && has(oldSelf.bootstrap.restore) && ((has(self.bootstrap.restore.backupRef) && has(oldSelf.bootstrap.restore.backupRef) && self.bootstrap.restore.backupRef == oldSelf.bootstrap.restore.backupRef) || (has(self.bootstrap.restore.source) && has(oldSelf.bootstrap.restore.source) && self.bootstrap.restore.source.storeRef == oldSelf.bootstrap.restore.source.storeRef && (has(self.bootstrap.restore.source.artifact) ? has(oldSelf.bootstrap.restore.source.artifact) && self.bootstrap.restore.source.artifact == oldSelf.bootstrap.restore.source.artifact : !has(oldSelf.bootstrap.restore.source.artifact)) && (has(self.bootstrap.restore.source.history) ? has(oldSelf.bootstrap.restore.source.history) && self.bootstrap.restore.source.history == oldSelf.bootstrap.restore.source.history : !has(oldSelf.bootstrap.restore.source.history)) && (has(self.bootstrap.restore.source.at) ? has(oldSelf.bootstrap.restore.source.at) && self.bootstrap.restore.source.at == oldSelf.bootstrap.restore.source.at : !has(oldSelf.bootstrap.restore.source.at))) || (has(self.bootstrap.restore.latestOrEmpty) && has(oldSelf.bootstrap.restore.latestOrEmpty) && self.bootstrap.restore.latestOrEmpty.storeRef == oldSelf.bootstrap.restore.latestOrEmpty.storeRef && (has(self.bootstrap.restore.latestOrEmpty.cluster) ? has(oldSelf.bootstrap.restore.latestOrEmpty.cluster) && self.bootstrap.restore.latestOrEmpty.cluster == oldSelf.bootstrap.restore.latestOrEmpty.cluster : !has(oldSelf.bootstrap.restore.latestOrEmpty.cluster))))) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))"
+              message: "bootstrap is immutable, except that restore may be removed, that restore.latestOrEmpty may be set, and that line, bumpRevision and mirror.allowAnonymousClients may change: create a new cluster instead"
+              rule: "self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.restore) && has(oldSelf.bootstrap.restore) && ((has(self.bootstrap.restore.backupRef) && has(oldSelf.bootstrap.restore.backupRef) && self.bootstrap.restore.backupRef == oldSelf.bootstrap.restore.backupRef) || (has(self.bootstrap.restore.source) && has(oldSelf.bootstrap.restore.source) && self.bootstrap.restore.source.storeRef == oldSelf.bootstrap.restore.source.storeRef && (has(self.bootstrap.restore.source.artifact) ? has(oldSelf.bootstrap.restore.source.artifact) && self.bootstrap.restore.source.artifact == oldSelf.bootstrap.restore.source.artifact : !has(oldSelf.bootstrap.restore.source.artifact)) && (has(self.bootstrap.restore.source.history) ? has(oldSelf.bootstrap.restore.source.history) && self.bootstrap.restore.source.history == oldSelf.bootstrap.restore.source.history : !has(oldSelf.bootstrap.restore.source.history)) && (has(self.bootstrap.restore.source.at) ? has(oldSelf.bootstrap.restore.source.at) && self.bootstrap.restore.source.at == oldSelf.bootstrap.restore.source.at : !has(oldSelf.bootstrap.restore.source.at))))) || (has(self.bootstrap.restore) && has(self.bootstrap.restore.latestOrEmpty)) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))"
             - fieldPath: .auth.rootSecretRef
               message: auth.rootSecretRef must reference the root password of the source cluster
               rule: "!has(self.bootstrap.mirror) || !has(self.auth.enabled) || !self.auth.enabled || has(self.auth.rootSecretRef)"
@@ -6620,6 +6623,11 @@ spec:
             change mode between Disabled and Required in two steps, with Permissive in
             between, so that clients can connect at all times
           rule: "!has(self.spec.tls.client.mode) || self.spec.tls.client.mode == 'Permissive' || (has(oldSelf.spec.tls.client.mode) && oldSelf.spec.tls.client.mode == self.spec.tls.client.mode) || (has(oldSelf.status) && has(oldSelf.status.access) ? oldSelf.status.access.clientTLSMode in [self.spec.tls.client.mode, 'Permissive'] : (!has(oldSelf.spec.tls.client.mode) || oldSelf.spec.tls.client.mode in [self.spec.tls.client.mode, 'Permissive']))"
+        - fieldPath: .spec.bootstrap
+          message: >-
+            latestOrEmpty can replace a restore only once it has finished, and a mirror
+            only after its cutover
+          rule: "!(has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.latestOrEmpty)) || (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.latestOrEmpty)) || has(oldSelf.spec.bootstrap.new) || (has(oldSelf.status) && has(oldSelf.status.clusterID) && (!has(oldSelf.spec.bootstrap.mirror) || (has(oldSelf.status.mirror) && oldSelf.status.mirror.phase == 'Authoritative')))"
     served: true
     storage: true
     subresources:

@@ -89,7 +89,7 @@ use crate::{extra_config, formats, names};
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.replicas in [1, 3, 5, 7]").message("replicas must be 1, 3, 5 or 7: an even number survives no more failures than the odd number below it").field_path(".replicas"))]
-#[x_kube(validation = Rule::new("self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.restore) && has(oldSelf.bootstrap.restore) && ((has(self.bootstrap.restore.backupRef) && has(oldSelf.bootstrap.restore.backupRef) && self.bootstrap.restore.backupRef == oldSelf.bootstrap.restore.backupRef) || (has(self.bootstrap.restore.source) && has(oldSelf.bootstrap.restore.source) && self.bootstrap.restore.source.storeRef == oldSelf.bootstrap.restore.source.storeRef && (has(self.bootstrap.restore.source.artifact) ? has(oldSelf.bootstrap.restore.source.artifact) && self.bootstrap.restore.source.artifact == oldSelf.bootstrap.restore.source.artifact : !has(oldSelf.bootstrap.restore.source.artifact)) && (has(self.bootstrap.restore.source.history) ? has(oldSelf.bootstrap.restore.source.history) && self.bootstrap.restore.source.history == oldSelf.bootstrap.restore.source.history : !has(oldSelf.bootstrap.restore.source.history)) && (has(self.bootstrap.restore.source.at) ? has(oldSelf.bootstrap.restore.source.at) && self.bootstrap.restore.source.at == oldSelf.bootstrap.restore.source.at : !has(oldSelf.bootstrap.restore.source.at))) || (has(self.bootstrap.restore.latestOrEmpty) && has(oldSelf.bootstrap.restore.latestOrEmpty) && self.bootstrap.restore.latestOrEmpty.storeRef == oldSelf.bootstrap.restore.latestOrEmpty.storeRef && (has(self.bootstrap.restore.latestOrEmpty.cluster) ? has(oldSelf.bootstrap.restore.latestOrEmpty.cluster) && self.bootstrap.restore.latestOrEmpty.cluster == oldSelf.bootstrap.restore.latestOrEmpty.cluster : !has(oldSelf.bootstrap.restore.latestOrEmpty.cluster))))) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))").message("bootstrap is immutable, except that restore may be removed, and that line, bumpRevision and mirror.allowAnonymousClients may change: create a new cluster instead").field_path(".bootstrap"))]
+#[x_kube(validation = Rule::new("self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.restore) && has(oldSelf.bootstrap.restore) && ((has(self.bootstrap.restore.backupRef) && has(oldSelf.bootstrap.restore.backupRef) && self.bootstrap.restore.backupRef == oldSelf.bootstrap.restore.backupRef) || (has(self.bootstrap.restore.source) && has(oldSelf.bootstrap.restore.source) && self.bootstrap.restore.source.storeRef == oldSelf.bootstrap.restore.source.storeRef && (has(self.bootstrap.restore.source.artifact) ? has(oldSelf.bootstrap.restore.source.artifact) && self.bootstrap.restore.source.artifact == oldSelf.bootstrap.restore.source.artifact : !has(oldSelf.bootstrap.restore.source.artifact)) && (has(self.bootstrap.restore.source.history) ? has(oldSelf.bootstrap.restore.source.history) && self.bootstrap.restore.source.history == oldSelf.bootstrap.restore.source.history : !has(oldSelf.bootstrap.restore.source.history)) && (has(self.bootstrap.restore.source.at) ? has(oldSelf.bootstrap.restore.source.at) && self.bootstrap.restore.source.at == oldSelf.bootstrap.restore.source.at : !has(oldSelf.bootstrap.restore.source.at))))) || (has(self.bootstrap.restore) && has(self.bootstrap.restore.latestOrEmpty)) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))").message("bootstrap is immutable, except that restore may be removed, that restore.latestOrEmpty may be set, and that line, bumpRevision and mirror.allowAnonymousClients may change: create a new cluster instead").field_path(".bootstrap"))]
 #[x_kube(validation = Rule::new("!has(self.bootstrap.mirror) || !has(self.auth.enabled) || !self.auth.enabled || has(self.auth.rootSecretRef)").message("auth.rootSecretRef must reference the root password of the source cluster").field_path(".auth.rootSecretRef"))]
 #[x_kube(validation = Rule::new("!has(self.bootstrap.mirror) || !has(self.bootstrap.mirror.tlsSecretRef) || self.bootstrap.mirror.allowAnonymousClients || (has(self.tls.client.mode) && self.tls.client.mode == 'Required' && has(self.tls.client.clientAuth) && self.tls.client.clientAuth && self.tls.peer.mode == 'Required')").message("anonymous clients could use bootstrap.mirror.tlsSecretRef to read and write the source cluster: set tls.client.mode and tls.peer.mode to Required and tls.client.clientAuth to true, or accept the risk with bootstrap.mirror.allowAnonymousClients").field_path(".bootstrap.mirror.tlsSecretRef"))]
 #[x_kube(validation = Rule::new("!has(self.auth.enabled) || !self.auth.enabled || self.tls.peer.mode != 'Disabled'").message("auth.enabled needs TLS between members: set tls.peer.mode to Required, too").field_path(".tls.peer.mode"))]
@@ -127,8 +127,9 @@ pub struct ClusterSpec {
     #[serde(default)]
     #[schemars(regex(pattern = formats::OPTIONAL_NAME), length(max = 253))]
     pub cluster_domain: String,
-    /// Source of the initial data. Immutable, except that `restore` may be removed, and that
-    /// `line`, `bumpRevision` and `mirror.allowAnonymousClients` may change.
+    /// Source of the initial data. Immutable, except that `restore` may be removed, that
+    /// `restore.latestOrEmpty` may be set, and that `line`, `bumpRevision` and
+    /// `mirror.allowAnonymousClients` may change.
     #[serde(default)]
     pub bootstrap: BootstrapSpec,
     /// The volume of each member.
@@ -289,10 +290,11 @@ pub enum PullPolicy {
 /// Source of a cluster's initial data. Set exactly one field.
 #[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
-#[x_kube(validation = Rule::new("[has(self.new), has(self.restore), has(self.mirror)].filter(x, x).size() == 1").message("exactly one of new, restore and mirror must be set"))]
+#[x_kube(validation = Rule::new("[has(self.new) && !(has(self.restore) && has(self.restore.latestOrEmpty)), has(self.restore), has(self.mirror)].filter(x, x).size() == 1").message("exactly one of new, restore and mirror must be set"))]
 #[serde(rename_all = "camelCase")]
 pub struct BootstrapSpec {
-    /// Starts an empty cluster.
+    /// Starts an empty cluster. This is the default, and is ignored beside `restore.latestOrEmpty`,
+    /// so that applying a manifest can add that to an existing cluster.
     #[serde(rename = "new", skip_serializing_if = "Option::is_none")]
     pub empty: Option<NewBootstrap>,
     /// Restores a backup into a new cluster.
@@ -305,9 +307,15 @@ pub struct BootstrapSpec {
 }
 
 impl BootstrapSpec {
-    /// Whether the CRD allows an update from this value to `new`.
+    /// Returns `restore.latestOrEmpty`.
+    pub fn latest_or_empty(&self) -> Option<&LatestBackup> {
+        self.restore.as_ref()?.latest_or_empty.as_ref()
+    }
+
+    /// Whether the CRD allows an update from this value to `new`, once the cluster has started.
     pub fn may_change_to(&self, new: &Self) -> bool {
         match (&self.mirror, &new.mirror) {
+            _ if new.latest_or_empty().is_some() => true,
             (Some(old), Some(new)) => {
                 old.endpoints == new.endpoints && old.tls_secret_ref == new.tls_secret_ref
             }
@@ -373,7 +381,7 @@ pub struct RestoreBootstrap {
     /// The newest data in a backup store, from a backup or from the history archive, or an empty
     /// cluster if there is none. If PVCs remain from an earlier cluster with this name, their data
     /// is used instead. The same manifest therefore works for the first install, a reinstall and
-    /// disaster recovery.
+    /// disaster recovery. Mutable, and it can replace any other `bootstrap` of a running cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latest_or_empty: Option<LatestBackup>,
     /// Amount added to the revision. If unset, the revision is derived from the clock, and is higher
@@ -388,9 +396,6 @@ impl RestoreBootstrap {
         let mut part = self.clone();
         part.bump_revision = None;
         part.source.iter_mut().for_each(|it| it.line = None);
-        part.latest_or_empty
-            .iter_mut()
-            .for_each(|it| it.line = None);
         part
     }
 }
@@ -407,7 +412,7 @@ pub struct LatestBackup {
     pub cluster: Option<String>,
     /// The line to restore if the store has several, such as a cluster and its empty replacement.
     /// The value is a quoted cluster ID, as the Ready condition lists it. It follows the later
-    /// restores of that cluster. Mutable.
+    /// restores of that cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = LINE_PATTERN), length(max = 64))]
     pub line: Option<String>,

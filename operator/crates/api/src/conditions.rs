@@ -191,6 +191,8 @@ pub mod reasons {
     pub const STORE_UNUSABLE: &str = "StoreUnusable";
     /// The backup store has several lines, and `latestOrEmpty` would not choose this cluster's.
     pub const SEVERAL_LINES: &str = "SeveralLines";
+    /// The cluster's newest data goes to another backup store than that of `latestOrEmpty`.
+    pub const OTHER_RECOVERY_STORE: &str = "OtherRecoveryStore";
     /// The last backup failed.
     pub const BACKUP_FAILED: &str = "BackupFailed";
     /// The history archive lags the cluster by more than a minute.

@@ -36,7 +36,12 @@ pub fn definitions() -> Vec<CustomResourceDefinition> {
     let all = [
         (
             MetaStoreCluster::crd(),
-            vec![limit(46, "member"), service_name, client_tls_transition()],
+            vec![
+                limit(46, "member"),
+                service_name,
+                client_tls_transition(),
+                bootstrap_transition(),
+            ],
         ),
         (MetaStoreBackupStore::crd(), vec![]),
         (MetaStoreBackup::crd(), vec![limit(56, "Job")]),
@@ -83,6 +88,30 @@ fn client_tls_transition() -> ValidationRule {
         rule,
         message: Some(CLIENT_TLS_TRANSITION.to_owned()),
         field_path: Some(".spec.tls.client.mode".to_owned()),
+        ..ValidationRule::default()
+    }
+}
+
+/// The rule against replacing a restore or a live migration that is still in progress.
+fn bootstrap_transition() -> ValidationRule {
+    let has_latest = |object: &str| {
+        let restore = format!("{object}.spec.bootstrap.restore");
+        format!("(has({restore}) && has({restore}.latestOrEmpty))")
+    };
+    let rule = format!(
+        "!{} || {} || has(oldSelf.spec.bootstrap.new) || \
+         (has(oldSelf.status) && has(oldSelf.status.clusterID) && \
+         (!has(oldSelf.spec.bootstrap.mirror) || \
+         (has(oldSelf.status.mirror) && oldSelf.status.mirror.phase == 'Authoritative')))",
+        has_latest("self"),
+        has_latest("oldSelf"),
+    );
+    let message = "latestOrEmpty can replace a restore only once it has finished, and a mirror \
+                   only after its cutover";
+    ValidationRule {
+        rule,
+        message: Some(message.to_owned()),
+        field_path: Some(".spec.bootstrap".to_owned()),
         ..ValidationRule::default()
     }
 }

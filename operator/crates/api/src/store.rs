@@ -75,6 +75,26 @@ impl BackupStore {
         Some(&s3.or(gcs).or(azure)?.as_ref()?.name)
     }
 
+    /// Whether two stores differ in nothing but their credentials, and so have the same files.
+    pub fn has_same_files(&self, other: &Self) -> bool {
+        let [ours, theirs] = [self.clone(), other.clone()].map(|mut store| {
+            store
+                .s3
+                .iter_mut()
+                .for_each(|it| it.credentials_secret_ref = None);
+            store
+                .gcs
+                .iter_mut()
+                .for_each(|it| it.credentials_secret_ref = None);
+            store
+                .azure
+                .iter_mut()
+                .for_each(|it| it.credentials_secret_ref = None);
+            store
+        });
+        ours == theirs
+    }
+
     /// Returns the name of the Secret with the endpoint's private CA, if any.
     pub fn ca_secret(&self) -> Option<&str> {
         Some(&self.s3.as_ref()?.ca_secret_ref.as_ref()?.name)

@@ -380,6 +380,13 @@ fn structure_cases() -> Vec<Case> {
         ),
         transition_case(
             CLUSTER,
+            "latestOrEmpty can replace a restore only",
+            json!({"bootstrap": {"restore": restore}}),
+            json!({"bootstrap": {"restore": restore}}),
+            json!({"bootstrap": {"restore": {"latestOrEmpty": {"storeRef": a}}}}),
+        ),
+        transition_case(
+            CLUSTER,
             "bootstrap is immutable",
             json!({"bootstrap": {"restore": {"latestOrEmpty": {"storeRef": a}}}}),
             json!({"bootstrap": {"new": {}}, "replicas": 5}),
@@ -815,7 +822,7 @@ fn access_settings_have_no_defaults() {
 
 /// Earlier CRDs gave `bumpRevision` a default, which stored objects have and their manifests lack.
 #[test]
-fn only_the_line_and_the_revision_bump_of_a_restore_can_change() {
+fn only_latest_or_empty_the_line_and_the_revision_bump_of_a_restore_can_change() {
     let schema = compile_schema(schema(CLUSTER));
     let store = json!({"name": "s"});
     let latest = json!({"latestOrEmpty": {"storeRef": store}, "bumpRevision": 1_000_000_000});
@@ -830,12 +837,12 @@ fn only_the_line_and_the_revision_bump_of_a_restore_can_change() {
         (
             &latest,
             json!({"latestOrEmpty": {"storeRef": store, "cluster": "n/d"}}),
-            false,
+            true,
         ),
         (
             &latest,
             json!({"latestOrEmpty": {"storeRef": {"name": "t"}}}),
-            false,
+            true,
         ),
         (&latest, archive.clone(), false),
         (
@@ -859,5 +866,32 @@ fn only_the_line_and_the_revision_bump_of_a_restore_can_change() {
         );
         let [old, new] = [old, new].map(|it| ClusterSpec::deserialize(it).unwrap().bootstrap);
         assert_eq!(old.may_change_to(&new), is_allowed, "{new:?}");
+    }
+}
+
+#[test]
+fn a_running_cluster_can_be_prepared_for_a_recovery() {
+    let schema = compile_schema(schema(CLUSTER));
+    let restore = json!({"latestOrEmpty": {"storeRef": {"name": "s"}}});
+    let backup = json!({"restore": {"backupRef": {"name": "b"}}});
+    let mirror = json!({"mirror": {"endpoints": ["etcd:2379"]}});
+    let phase = |phase: &str| json!({"clusterID": "1", "mirror": {"phase": phase}});
+    for (bootstrap, status, is_allowed) in [
+        (&json!({"new": {}}), json!({}), true),
+        (&backup, json!({}), false),
+        (&backup, json!({"clusterID": "1"}), true),
+        (&mirror, json!({"clusterID": "1"}), false),
+        (&mirror, phase("Mirroring"), false),
+        (&mirror, phase("Authoritative"), true),
+    ] {
+        let old = json!({"bootstrap": bootstrap, STATUS: status});
+        // Applying a manifest leaves the default, `new`, in place.
+        for new in [
+            json!({"restore": restore}),
+            json!({"new": {}, "restore": restore}),
+        ] {
+            let messages = rejections(&schema, &json!({"bootstrap": new}), Some(&old));
+            assert_eq!(messages.is_empty(), is_allowed, "{old}: {messages:?}");
+        }
     }
 }

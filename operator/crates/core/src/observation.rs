@@ -682,6 +682,8 @@ pub struct StoreObservation {
     pub name: String,
     /// Its spec.
     pub spec: BackupStore,
+    /// Whether `latestOrEmpty` restores from this store's files.
+    pub is_recovery_source: bool,
     /// A Secret that it refers to, and that does not exist.
     pub missing_secret: Option<String>,
     /// Hash of everything that the result of a check depends on in Kubernetes.

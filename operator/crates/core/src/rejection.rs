@@ -110,11 +110,7 @@ fn bootstrap_backup_error(
     // MetaStoreCluster, because a newer backup may since have reused the name of the one in
     // `bootstrap`.
     let persisted = persisted?;
-    let accepts_any_data = spec
-        .bootstrap
-        .restore
-        .as_ref()
-        .is_some_and(|restore| restore.latest_or_empty.is_some());
+    let accepts_any_data = spec.bootstrap.latest_or_empty().is_some();
     let has_served = persisted.good_spec.is_some() && persisted.good_spec_uid == observed.uid;
     if accepts_any_data || has_served || persisted.restored_from.as_ref()? == desired {
         return None;

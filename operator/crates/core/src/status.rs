@@ -859,7 +859,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
 }
 
 fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDraft {
-    if let Some((reason, message)) = store_check::health_problem(&status.stores) {
+    if let Some((reason, message)) = store_check::health_problem(context, &status.stores) {
         return false_condition(reason, message);
     }
     let history = status.history.as_ref();

@@ -82,9 +82,31 @@ fn result(context: &Context<'_>, store: &StoreObservation) -> StoreCheck {
     check
 }
 
+/// Returns a message if `latestOrEmpty` would not look where the cluster's newest data goes: to the
+/// archive if there is one, and otherwise to the stores of the schedules.
+fn other_recovery_store(context: &Context<'_>) -> Option<String> {
+    let source = &context.spec.bootstrap.latest_or_empty()?.store_ref.name;
+    let archive = context.spec.history.as_ref().map(|it| &it.store_ref.name);
+    let stores = context.observed.stores.iter();
+    let mut newest = stores.filter(|store| archive.is_none_or(|name| *name == store.name));
+    let name = &newest.clone().next()?.name;
+    (!newest.any(|store| store.is_recovery_source)).then(|| {
+        format!(
+            "a recovery would read the backup store {source}, but the newest data goes to {name}: \
+             set spec.bootstrap.restore.latestOrEmpty.storeRef.name to {name}"
+        )
+    })
+}
+
 /// Returns the reason and message for the BackupHealthy condition, or `None` if no store has a
 /// problem.
-pub(crate) fn health_problem(checks: &[StoreCheck]) -> Option<(&str, String)> {
+pub(crate) fn health_problem<'a>(
+    context: &Context<'_>,
+    checks: &'a [StoreCheck],
+) -> Option<(&'a str, String)> {
+    if let Some(message) = other_recovery_store(context) {
+        return Some((reasons::OTHER_RECOVERY_STORE, message));
+    }
     checks.iter().find_map(|check| {
         let StoreProblem { reason, message } = check.problem.as_ref()?;
         let message = format!("the backup store {}: {message}", check.name);

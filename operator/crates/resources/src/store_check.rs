@@ -40,8 +40,7 @@ pub fn store_check_job(
     access.settings["ownBackups"] = json!(directory);
     access.settings["clusterId"] = json!(format!("{cluster_id:x}"));
     access.settings["origin"] = json!({"lineage": lineage});
-    let restore = cluster.spec.bootstrap.restore.as_ref();
-    let latest = restore.and_then(|restore| restore.latest_or_empty.as_ref());
+    let latest = cluster.spec.bootstrap.latest_or_empty();
     if let Some(latest) = latest.filter(|latest| latest.store_ref.name == store_name) {
         access.settings["latestOrEmpty"] = json!(true);
         access.settings["artifact"] = json!(latest.cluster.as_ref().unwrap_or(&directory));

@@ -12,6 +12,7 @@ mod plugin;
 mod proxy;
 mod restart;
 mod restore;
+mod restore_source;
 mod rollout;
 mod shell;
 mod show;

@@ -13,20 +13,23 @@ use metastore_operator_core::restore_settings;
 
 use crate::bucket::open_store;
 use crate::plugin::{FIELD_MANAGER, POLL_INTERVAL, Plugin};
+use crate::restore_source::find_source;
 use crate::rollout::wait_for_rollout;
 use crate::task::{base_task_spec, create_task, print_result};
 
 #[derive(Args)]
 pub(crate) struct Options {
     /// The MetaStoreBackup to restore. With --store, a path from the ARTIFACT column of
-    /// `kubectl metastore backups`. With --at, the cluster.
+    /// `kubectl metastore backups`, or NAMESPACE/CLUSTER for that cluster's newest data. With --at,
+    /// the cluster.
     backup: String,
     /// With --in-place: restore the cluster's history archive to this time, such as
     /// 2026-12-20T12:00:00Z, or to this revision. `kubectl metastore backups` shows the times.
     #[arg(long, requires = "in_place")]
     at: Option<String>,
-    /// With --at: the line of the archive, as a cluster ID. Default: the cluster's own.
-    #[arg(long, requires = "at")]
+    /// With --at or NAMESPACE/CLUSTER: the line, as a cluster ID. Default: the cluster's own, or
+    /// the only one.
+    #[arg(long)]
     line: Option<String>,
     /// The MetaStoreBackupStore that has the artifact. Use this if the MetaStoreBackup is lost.
     #[arg(long, conflicts_with = "in_place")]
@@ -64,6 +67,9 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(plugin: &Plugin, options: Options) -> anyhow::Result<()> {
+    if options.line.is_some() && options.at.is_none() && options.store.is_none() {
+        bail!("--line needs --at or --store");
+    }
     if let Some(to) = &options.to {
         return restore_to(plugin, &options, to).await;
     }
@@ -176,15 +182,14 @@ async fn restored_spec(
     options: &Options,
 ) -> anyhow::Result<(String, ClusterSpec)> {
     if let Some(store) = &options.store {
-        let (original, spec) =
-            recorded_spec(plugin, store, &options.backup, options.endpoint.as_deref()).await?;
-        let store_ref = LocalReference {
-            name: store.clone(),
-        };
-        let source = RestoreSourceSpec {
-            store_ref,
-            artifact: Some(options.backup.clone()),
-            ..RestoreSourceSpec::default()
+        let endpoint = options.endpoint.as_deref();
+        let bucket = open_store(plugin, store, endpoint).await?;
+        let line = options.line.as_deref();
+        let (source, backup) = find_source(&*bucket, store, &options.backup, line).await?;
+        let (original, spec) = match backup {
+            Some(artifact) => recorded_spec(plugin, store, &artifact, endpoint).await?,
+            None if options.spec.is_some() => (String::new(), serde_json::from_str("{}")?),
+            None => bail!("only a backup records a cluster's settings. Pass them with --spec"),
         };
         return Ok((original, spec.restored_from(None, Some(source))));
     }

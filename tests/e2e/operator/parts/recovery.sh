@@ -121,9 +121,7 @@ list_through_proxy() {
 step "the plugin lists the bucket's backups, through a proxy" list_through_proxy
 
 restore_from_bucket() {
-    local artifact
-    artifact=$(kubectl metastore backups offsite --cluster shop/orders | awk '$6 == "minutely" { last = $1 } END { print last }')
-    timeout "$timeout_seconds" kubectl metastore restore "$artifact" --store offsite --to orders --wait
+    timeout "$timeout_seconds" kubectl metastore restore shop/orders --store offsite --to orders --wait
     eventually "the cluster serves" has_converged orders 1
     eventually "root reads the data" output_is paid value orders orders/1
 

@@ -68,3 +68,24 @@ fn a_problem_is_reported_until_a_check_passes() {
     fixture.observed.stores[0].missing_secret = Some("s3".into());
     assert_eq!(fixture.pass(12, JobState::Missing), unusable(false));
 }
+
+#[test]
+fn a_recovery_must_read_the_store_that_gets_the_newest_data() {
+    let mut fixture = Fixture::new();
+    let store = |name: &str| serde_json::json!({"storeRef": {"name": name}});
+    let bootstrap = serde_json::json!({"restore": {"latestOrEmpty": store("old")}});
+    fixture.spec.bootstrap = serde_json::from_value(bootstrap).unwrap();
+    assert_eq!(fixture.pass(0, passed()).1, "OtherRecoveryStore");
+
+    fixture.observed.stores.push(StoreObservation {
+        name: "old".into(),
+        is_recovery_source: true,
+        ..StoreObservation::default()
+    });
+    assert_eq!(fixture.pass(0, passed()).1, "NoSchedule");
+
+    fixture.spec.history = serde_json::from_value(store("s")).unwrap();
+    assert_eq!(fixture.pass(0, passed()).1, "OtherRecoveryStore");
+    fixture.spec.history = serde_json::from_value(store("old")).unwrap();
+    assert_eq!(fixture.pass(0, passed()).1, "NotVerified");
+}
