@@ -198,10 +198,11 @@ async fn an_unreadable_archive_stops_a_recovery_only_if_it_may_have_the_newest_d
     cluster.put("backed up").await;
     let artifact = store.back_up(&cluster, "a").await;
 
-    // As after the archive's key has been dropped.
+    // As if an earlier store at this location had a key.
     let changes = store.0.path().join("n/c/history/000001/changes");
     for file in std::fs::read_dir(changes).unwrap() {
-        std::fs::write(file.unwrap().path(), "age-encryption.org/v1\n").unwrap();
+        let path = file.unwrap().path();
+        std::fs::rename(&path, path.with_added_extension("age")).unwrap();
     }
     let error = store.recover(None).await.err().unwrap();
     assert!(error.contains("may have the newest data"), "{error}");

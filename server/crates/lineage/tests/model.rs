@@ -32,8 +32,11 @@ struct Cluster {
     first_content: Content,
     /// What a recovery must bring back. `None` while the store has no data of this cluster's own.
     stored: Option<Content>,
-    /// The name of its line that a user has put into Git, and never changes.
+    /// The name of its line that a user has put into Git.
     line_in_git: Option<String>,
+    /// Whether a drill began while an incarnation had stored no write. The store cannot tell which
+    /// of the two is the drill, so the user may have to choose again.
+    has_rival: bool,
 }
 
 struct World {
@@ -124,6 +127,11 @@ impl World {
         cluster.stored?;
         let id = cluster.ids.last().unwrap();
         let name = cluster.line_in_git.get_or_insert_with(|| id.clone());
+        if let Err(Refusal::SeveralLines(lines)) = self.catalog.choose(Some(name)) {
+            assert!(cluster.has_rival, "{lines:?}");
+            let own = lines.iter().find(|line| line.members().any(|it| it == id));
+            name.clone_from(&own.unwrap().name);
+        }
         Some(self.catalog.choose(Some(name)).unwrap().unwrap())
     }
 
@@ -259,6 +267,7 @@ impl World {
             self.highest_served = revision + 100_000;
             return;
         }
+        self.clusters[original].has_rival |= !line.idle_successors.is_empty();
         self.clusters.push(Cluster::default());
         self.restore(self.clusters.len() - 1, &line.state, Some(&line), None);
         self.wait();
