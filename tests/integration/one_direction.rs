@@ -20,6 +20,8 @@ use metastore_tests::{
 
 use crate::support::{ensure, member_id, peers, restart_with_flag, retry, wait_for_log};
 
+mod pod_start;
+
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a member may take to serve, including dials that time out, and an election.
 const SERVING_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,5 +1,7 @@
 //! The Status RPC, for this member or a peer.
 
+mod readiness;
+
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,6 +55,8 @@ pub struct PeerHealth {
     reports: Mutex<BTreeMap<MemberId, (PeerReport, Instant)>>,
     /// This member's report, encoded.
     own_report: Mutex<Bytes>,
+    /// Whether this member has reached all running voters at some time since its start.
+    pub has_reached_voters: AtomicBool,
 }
 
 /// What a member reports about itself and its links.

@@ -108,25 +108,18 @@ move_single_member() {
 step "a single-member cluster moves off its local volume before a drain completes" move_single_member
 
 # --- With volumes that can move, a member returns within seconds, while its old address is still in
-# the DNS cache. The operator guide has an overlay that keeps the quorum in that case.
+# the DNS cache.
 
-# shellcheck source=tests/e2e/pages.sh
-source "$here/../pages.sh"
-
-# The guide's block ends within `pods`. The namespace's quota requires resource limits.
-create_cluster_with_delayed_readiness() {
+create_movable_cluster() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata: {name: quick}
-$(page_block guides/operator-guide.md initialDelaySeconds)
-    resources: $resources
-  replicas: 3
-  storage: {size: 1Gi}
+spec: {replicas: 3, storage: {size: 1Gi}, pods: {resources: $resources}}
 YAML
     eventually "the cluster serves" has_converged quick 3
 }
-step "three members serve with the guide's delayed readiness" create_cluster_with_delayed_readiness
+step "three members serve on volumes that can move" create_movable_cluster
 
 # evict POD: fails while the PodDisruptionBudget forbids it.
 evict() {
@@ -147,4 +140,10 @@ evict_followers_and_then_leader() {
     in_shell quick env ETCDCTL_COMMAND_TIMEOUT=5s metastorectl put after-evictions 1
     eventually "the cluster has recovered" has_converged quick 3
 }
-step "evictions in quick succession keep the quorum" evict_followers_and_then_leader
+step "clients write and read" start_clients quick-clients https://quick:2379
+# Whether DNS has cached both followers' addresses depends on timing, so one round is not enough.
+for round in 1 2 3; do
+    step_under_load quick-clients "evictions in quick succession keep the quorum, round $round" evict_followers_and_then_leader
+done
+step "the clients' history is checked" stop_clients quick-clients
+show_verdict quick-clients

@@ -39,6 +39,8 @@ enum CheckError {
     Read(RequestError),
     #[error("not supported for learner")]
     Learner,
+    #[error("this member has just started, and cannot reach the member {0:x} yet")]
+    UnreachedVoter(u64),
 }
 
 impl Check {
@@ -64,7 +66,11 @@ impl Check {
                     .map_or(Ok(()), Err)
             }
             Self::SerializableRead => read(member, true).await.map_err(CheckError::Read),
-            Self::LinearizableRead => read(member, false).await.map_err(CheckError::Read),
+            Self::LinearizableRead => {
+                read(member, false).await.map_err(CheckError::Read)?;
+                let unreached = member.unreached_voter().await;
+                unreached.map_or(Ok(()), |id| Err(CheckError::UnreachedVoter(id.0)))
+            }
             Self::NonLearner if member.is_learner() => Err(CheckError::Learner),
             Self::NonLearner => Ok(()),
         }
