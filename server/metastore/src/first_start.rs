@@ -32,7 +32,7 @@ use crate::discovery::{DiscoveryError, dns, registry};
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a joining member retries peers that do not respond.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause between attempts to join a cluster that has no quorum.
+/// The pause between attempts to join a cluster.
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new member retries to resolve its own peer URL, as in etcd's
 /// `ServerConfig.advertiseMatchesCluster`.
@@ -210,9 +210,9 @@ async fn check_not_bootstrapped(
     Ok(())
 }
 
-/// Joins an existing cluster. Retries after a timeout, because a NetworkPolicy drops a new Pod's
-/// packets until the CNI catches up. Waits indefinitely while the cluster responds but has no
-/// quorum.
+/// Joins an existing cluster. Retries for a while if no peer responds, because a NetworkPolicy
+/// drops or rejects a new Pod's packets until the CNI catches up. Waits indefinitely while the
+/// cluster responds but has no quorum.
 async fn join(
     config: &Config,
     dialer: &PeerDialer,
@@ -220,14 +220,14 @@ async fn join(
     seeds: &[SeedMember],
 ) -> Result<Identity, BootstrapError> {
     let started = Instant::now();
+    let has_peers = seeds.iter().any(|seed| seed.name != config.name);
     loop {
-        let attempt_started = Instant::now();
         match try_join(config, dialer, initial_cluster, seeds).await {
             Err(error @ BootstrapError::Peers(_))
-                if attempt_started.elapsed() >= PEER_TIMEOUT
-                    && started.elapsed() < JOIN_TIMEOUT =>
+                if has_peers && started.elapsed() < JOIN_TIMEOUT =>
             {
                 tracing::warn!(%error, "failed to join the cluster; retrying");
+                tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
             }
             Ok(None) => {
                 tracing::warn!(

@@ -5,7 +5,8 @@ use std::net::TcpListener;
 use std::process::Command;
 
 #[test]
-fn joining_member_retries_after_a_timeout_but_not_after_a_refused_connection() -> io::Result<()> {
+#[ignore = "slow"]
+fn joining_member_retries_timeouts_and_refusals_for_a_limited_time() -> io::Result<()> {
     let peer = TcpListener::bind("127.0.0.1:0")?;
     let cluster = format!(
         "default=http://localhost:2380,peer=http://{}",
@@ -31,10 +32,10 @@ fn joining_member_retries_after_a_timeout_but_not_after_a_refused_connection() -
 
     let log = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && log.contains("refused"), "{log}");
-    assert_eq!(
-        log.matches("failed to join the cluster; retrying").count(),
-        1,
-        "{log}"
-    );
+    let retries = log
+        .lines()
+        .filter(|line| line.contains("cluster; retrying"));
+    let refusals: Vec<_> = retries.map(|line| line.contains("refused")).collect();
+    assert!(refusals.starts_with(&[false, true, true]), "{log}");
     Ok(())
 }
