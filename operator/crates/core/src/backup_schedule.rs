@@ -83,14 +83,14 @@ pub struct ScheduledBackup {
     pub is_own: bool,
     /// Phase of the backup.
     pub phase: JobPhase,
-    /// The run-now request that triggered it, if any.
+    /// The run-now request that triggered it, or else the last one before it.
     pub run_now: Option<String>,
 }
 
 /// The next step for a schedule. Idempotent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScheduleDecision {
-    /// Name of a backup to create now, and the run-now request that triggered it.
+    /// Name of a backup to create now, and the run-now request to record in it.
     pub new_backup: Option<(String, Option<String>)>,
     /// Names of backups that no retention rule keeps.
     pub expired: Vec<String>,
@@ -254,7 +254,8 @@ fn due_backup(
     now: Timestamp,
 ) -> Option<(String, Option<String>)> {
     let mut is_run_now = observed.run_now.is_some() && observed.run_now != status.last_run_now;
-    // An operator that just crashed may already have created the requested backup.
+    // An operator that just crashed, or an earlier schedule of this name, may already have handled
+    // the request.
     if is_run_now
         && observed
             .backups
@@ -308,10 +309,7 @@ fn due_backup(
     let timestamp = if is_run_now { now } else { due.unwrap_or(now) };
     let name = format!("{}-{}", observed.name, timestamp.strftime("%Y%m%d%H%M%S"));
     status.last_run_now.clone_from(&observed.run_now);
-    let run_now = if is_run_now {
-        observed.run_now.clone()
-    } else {
-        None
-    };
-    Some((name, run_now))
+    // Every backup records the last request, so that a recreated schedule finds it handled even
+    // after the requested backup has expired.
+    Some((name, observed.run_now.clone()))
 }

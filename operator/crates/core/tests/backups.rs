@@ -366,6 +366,39 @@ fn run_now_waits_for_the_running_backup_and_runs_once() {
 }
 
 #[test]
+fn recreated_schedule_does_not_repeat_a_request_whose_backup_has_expired() {
+    let mut observed = ScheduleObservation {
+        name: "nightly".into(),
+        created_at: Some(now()),
+        run_now: Some("run-1".into()),
+        ..ScheduleObservation::default()
+    };
+    observed.status = decide_schedule(&schedule(), &observed, now()).status;
+    let later = now() + SignedDuration::from_hours(24);
+    let scheduled = decide_schedule(&schedule(), &observed, later).new_backup;
+    let (name, recorded) = scheduled.unwrap();
+
+    observed.backups = vec![scheduled_backup(
+        &name,
+        JobPhase::Succeeded,
+        recorded.as_deref(),
+    )];
+    observed.status = Default::default();
+    observed.created_at = Some(later);
+    assert_eq!(
+        decide_schedule(&schedule(), &observed, later).new_backup,
+        None
+    );
+
+    observed.run_now = Some("run-2".into());
+    assert!(
+        decide_schedule(&schedule(), &observed, later)
+            .new_backup
+            .is_some()
+    );
+}
+
+#[test]
 fn schedule_resumes_after_the_clock_moves_back() {
     let mut observed = ScheduleObservation {
         name: "nightly".into(),
