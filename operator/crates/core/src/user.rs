@@ -315,27 +315,33 @@ fn change_permissions(
         *merged = merged.union(*access);
     }
 
+    let mut stand_ins = Vec::new();
     for (range, access) in &ranges {
-        let same_range: Vec<_> = current
-            .iter()
-            .filter(|(granted, _)| granted == *range)
-            .collect();
-        if matches!(same_range.as_slice(), [(_, granted)] if granted == access) {
+        let same_range = current.iter().filter(|(granted, _)| granted == *range);
+        let granted = same_range.clone().map(|(_, it)| *it).reduce(Access::union);
+        if granted == Some(*access) {
             continue;
         }
 
-        // A grant only overwrites the first permission with the same key. To change a later
-        // permission with that key, revoke it and then grant it again.
+        // A grant only overwrites the first permission with the same key, and otherwise adds one.
+        // That is enough to widen the access, but to narrow it, the range must be revoked first.
         let first = current.iter().find(|((key, _), _)| *key == range.0);
         let grant_overwrites =
-            same_range.len() == 1 && first.is_some_and(|(granted, _)| granted == *range);
-        if !same_range.is_empty() && !grant_overwrites {
+            same_range.count() == 1 && first.is_some_and(|(granted, _)| granted == *range);
+        if granted.is_some_and(|it| it.union(*access) != *access) && !grant_overwrites {
+            // Even a brief gap would cancel the user's watches, so other ranges stand in meanwhile.
+            let keeps_access = granted == Some(Access::ReadWrite);
+            let parts = split_range(range).into_iter();
+            for part in parts.filter(|it| keeps_access && !ranges.contains_key(it)) {
+                changes.push(UserChange::Grant(part.clone(), *access));
+                stand_ins.push(part);
+            }
             changes.push(UserChange::Revoke((*range).clone()));
         }
         changes.push(UserChange::Grant((*range).clone(), *access));
     }
 
-    let surplus = current.iter().map(|(range, _)| range);
+    let surplus = current.iter().map(|(range, _)| range).chain(&stand_ins);
     let surplus: BTreeSet<_> = surplus
         .filter(|range| !ranges.contains_key(range))
         .collect();
@@ -344,4 +350,16 @@ fn change_permissions(
         .cloned()
         .map(UserChange::Revoke)
         .collect()
+}
+
+/// Returns other ranges that together have exactly the same keys: the first key, and the rest.
+fn split_range((key, end): &KeyRange) -> Vec<KeyRange> {
+    let second = [key, &b"\0"[..]].concat();
+    if end.is_empty() {
+        vec![(key.clone(), second)]
+    } else if *end == second {
+        vec![(key.clone(), Vec::new())]
+    } else {
+        vec![(key.clone(), second.clone()), (second, end.clone())]
+    }
 }

@@ -1,5 +1,8 @@
 //! Access is revoked even while other changes to the user fail.
 
+use futures::StreamExt;
+use metastore_proto::etcdserverpb::watch_client::WatchClient;
+
 use super::*;
 
 #[tokio::test]
@@ -26,6 +29,47 @@ async fn bad_users_stop_neither_a_deletion_nor_a_new_user() {
     assert_eq!(condition(&new, "Ready"), READY);
     let bad = fixture.harness.get("metastoreusers/a-long-password");
     assert!(bad["status"].to_string().contains("72 bytes"), "{bad}");
+}
+
+/// A grant cannot overwrite the second of two permissions with the same key.
+#[tokio::test]
+async fn watch_survives_changes_of_access_that_keep_it_readable() {
+    let fixture = Fixture::new().await;
+    let set_access = async |access: &str| {
+        fixture.edit_object(USER, |user| {
+            user["spec"]["permissions"] = json!([
+                {"access": "Write", "key": "a"},
+                {"access": access, "key": "a", "rangeEnd": "c"},
+            ]);
+        });
+        fixture.sync().await;
+        assert_eq!(fixture.ready_condition(), READY);
+    };
+    set_access("Read").await;
+    let token = fixture.log_in(&fixture.password()).await.unwrap();
+
+    let create = pb::WatchCreateRequest {
+        key: "a".into(),
+        range_end: "c".into(),
+        ..pb::WatchCreateRequest::default()
+    };
+    let request = pb::WatchRequest {
+        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
+    };
+    let requests = futures::stream::iter([request]).chain(futures::stream::pending());
+    let mut client = WatchClient::new(fixture.client.channel.clone());
+    let watch = client.watch(authenticated(&token, requests)).await;
+    let mut watch = watch.unwrap().into_inner();
+    assert!(!watch.message().await.unwrap().unwrap().canceled);
+
+    for access in ["ReadWrite", "Read"] {
+        set_access(access).await;
+        assert!(fixture.may_put(&token, "a").await);
+        let response = watch.message().await.unwrap().unwrap();
+        assert!(!response.canceled, "{access}: {response:?}");
+        fixture.assert_is_idle().await;
+    }
+    assert!(!fixture.may_put(&token, "b").await);
 }
 
 /// Makes `orders` root, breaks something, and takes away the role and a permission. `error` is what
