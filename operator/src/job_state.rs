@@ -24,28 +24,16 @@ pub async fn job_state(
     owner_uid: &str,
     purpose: JobPurpose,
 ) -> kube::Result<JobState> {
-    read_job_state(client, namespace, name, owner_uid, |text| match purpose {
+    let read_report = |text: &str| match purpose {
         JobPurpose::Backup => serde_json::from_str(text).map(JobReport::Backup),
         JobPurpose::Verify => serde_json::from_str(text).map(JobReport::Verify),
         JobPurpose::Check => serde_json::from_str(text).map(JobReport::Check),
         JobPurpose::Delete => Ok(JobReport::Done),
-    })
-    .await
+    };
+    read_job_state(client, namespace, name, owner_uid, read_report, true).await
 }
 
-/// Like [`job_state`], but parses the termination message with `read_report`.
-pub(crate) async fn read_job_state(
-    client: &Client,
-    namespace: &str,
-    name: &str,
-    owner_uid: &str,
-    read_report: impl FnOnce(&str) -> serde_json::Result<JobReport>,
-) -> kube::Result<JobState> {
-    read_job(client, namespace, name, owner_uid, read_report, true).await
-}
-
-/// Like [`read_job_state`], but a Job that is waiting counts as running. That needs no Events,
-/// which no cache has.
+/// Calls [`read_job_state`] without explaining a wait. That needs no Events, which no cache has.
 pub(crate) async fn read_job_outcome(
     client: &Client,
     namespace: &str,
@@ -53,10 +41,12 @@ pub(crate) async fn read_job_outcome(
     owner_uid: &str,
     read_report: impl FnOnce(&str) -> serde_json::Result<JobReport>,
 ) -> kube::Result<JobState> {
-    read_job(client, namespace, name, owner_uid, read_report, false).await
+    read_job_state(client, namespace, name, owner_uid, read_report, false).await
 }
 
-async fn read_job(
+/// Like [`job_state`], but parses the termination message with `read_report`. Unless
+/// `explains_waiting` is set, a Job that is waiting counts as running.
+pub(crate) async fn read_job_state(
     client: &Client,
     namespace: &str,
     name: &str,

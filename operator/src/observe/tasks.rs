@@ -49,10 +49,9 @@ pub(crate) async fn observe(
         let job = match task.spec.undo {
             Some(_) => {
                 let name = undo_job_name(cluster.name, &uid);
-                read_job_state(&context.client, cluster.namespace, &name, &uid, |text| {
-                    serde_json::from_str(text).map(JobReport::Undo)
-                })
-                .await?
+                let report = |text: &str| serde_json::from_str(text).map(JobReport::Undo);
+                let client = &context.client;
+                read_job_state(client, cluster.namespace, &name, &uid, report, true).await?
             }
             None => JobState::Missing,
         };
