@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, PersistentVol
 use kube::api::{DeleteParams, ObjectMeta};
 use metastore_operator_api::{QuantityText, TlsMode, names};
 use metastore_operator_core::{
-    MemberPhase, StartMode, force_new_cluster_hash, password_reset_hash,
+    MemberObservation, MemberPhase, StartMode, force_new_cluster_hash, password_reset_hash,
 };
 use metastore_operator_resources::{
     MIN_NODES, MemberStart, StringMap, annotate, claim, config_map, mount_root_password,
@@ -128,6 +128,15 @@ impl Applier<'_> {
         let member = self
             .member(name)
             .ok_or_else(|| anyhow!("{name} no longer exists"))?;
+        self.apply_template(member, member.desired_replicas).await
+    }
+
+    async fn apply_template(
+        &self,
+        member: &MemberObservation,
+        replicas: i32,
+    ) -> anyhow::Result<()> {
+        let name = &member.name;
         let (start, restore) = match member.phase {
             MemberPhase::Bootstrapping => (
                 self.member_start(&StartMode::Bootstrap)?,
@@ -160,7 +169,6 @@ impl Applier<'_> {
             .await?;
         }
 
-        let replicas = member.desired_replicas;
         let mut set = stateful_set(self.cluster, name, member.phase.into(), replicas, restore);
         self.require_spread(&mut set, member.phase);
         apply(client, &set).await?;
@@ -223,6 +231,17 @@ impl Applier<'_> {
     }
 
     pub(crate) async fn scale(&self, name: &str, replicas: i32) -> anyhow::Result<()> {
+        // Without a Pod, an edited template becomes the StatefulSet's current revision, so nothing
+        // shows the edit. A member with another hash gets the desired template anyway.
+        let desired_hash = &self.observed.observation.desired_template_hash;
+        if let Some(member) = self.member(name)
+            && member.desired_replicas == 0
+            && member.phase == MemberPhase::Running
+            && member.template_hash == *desired_hash
+        {
+            return self.apply_template(member, replicas).await;
+        }
+
         merge(&self.api::<StatefulSet>(), name, &replicas_patch(replicas)).await?;
         Ok(())
     }

@@ -76,6 +76,25 @@ async fn edited_image_is_reverted_without_a_restart() {
 }
 
 #[tokio::test]
+async fn image_that_is_edited_during_hibernation_never_runs() {
+    let harness = three_member_cluster().await;
+    harness.spec()["hibernated"] = json!(true);
+    harness.settle().await;
+    edit_all_templates(&harness, |it| {
+        it["spec"]["containers"][0]["image"] = json!("edited")
+    });
+
+    harness.spec()["hibernated"] = json!(false);
+    for _ in 0..MAX_PASSES / 3 {
+        harness.pass().await;
+        for pod in pods(&harness) {
+            assert_ne!(pod["spec"]["containers"][0]["image"], "edited");
+        }
+    }
+    assert_eq!(harness.condition("Ready"), "True AsExpected");
+}
+
+#[tokio::test]
 async fn cluster_returns_after_its_stateful_sets_are_scaled_to_zero() {
     let harness = three_member_cluster().await;
     for path in harness.paths("statefulsets") {

@@ -48,8 +48,10 @@ impl World {
         self.revisions.insert(update.clone(), template);
 
         let is_pinned = set["spec"]["updateStrategy"]["rollingUpdate"]["partition"] == 1;
+        // Without a Pod, every rollout is complete at once.
+        let is_held = is_pinned && set["spec"]["replicas"] != 0;
         let current = set["status"]["currentRevision"].as_str();
-        let current = current.filter(|it| is_pinned && self.revisions.contains_key(*it));
+        let current = current.filter(|it| is_held && self.revisions.contains_key(*it));
         let current = current.unwrap_or(&update).to_owned();
 
         set["status"] = json!({
