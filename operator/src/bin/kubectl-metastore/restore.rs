@@ -10,6 +10,7 @@ use metastore_operator_api::{
     RestoreInPlaceTask, RestoreSourceSpec, ServiceSpec, TaskSpec, names,
 };
 use metastore_operator_core::restore_settings;
+use serde_json::{Value, json};
 
 use crate::bucket::open_store;
 use crate::plugin::{FIELD_MANAGER, POLL_INTERVAL, Plugin};
@@ -35,9 +36,10 @@ pub(crate) struct Options {
     /// endpoint.
     #[arg(long, requires = "store")]
     endpoint: Option<String>,
-    /// Name of the new cluster. It gets the spec of the original cluster, except for `service`. With --store, it gets
-    /// only the settings that the backup records: size, resources, quota, compaction, TLS,
-    /// authentication and network policy.
+    /// Name of the new cluster. It gets the spec of the original cluster, except for `service`.
+    /// With --store, it gets only the settings that the backup records: size, resources, quota,
+    /// compaction, TLS, authentication and network policy. Only --spec can turn TLS or
+    /// authentication off.
     #[arg(
         long,
         required_unless_present = "in_place",
@@ -94,10 +96,10 @@ async fn restore_to(plugin: &Plugin, options: &Options, to: &str) -> anyhow::Res
         );
     }
     let mut object = serde_json::to_value(MetaStoreCluster::new(to, spec))?;
-    if let Some(change) = &options.spec {
-        let change = serde_json::from_str(change).context("--spec is not valid JSON")?;
-        json_patch::merge(&mut object["spec"], &change);
-    }
+    let change = options.spec.as_deref().unwrap_or("{}");
+    let change = serde_json::from_str(change).context("--spec is not valid JSON")?;
+    leave_out_open_settings(&mut object["spec"], &change, to);
+    json_patch::merge(&mut object["spec"], &change);
 
     // Decoding would drop a misspelt field of the change, so let the API server check it first.
     let check = PatchParams::apply(FIELD_MANAGER).force().dry_run();
@@ -116,6 +118,32 @@ async fn restore_to(plugin: &Plugin, options: &Options, to: &str) -> anyhow::Res
         wait_for_rollout(plugin, &cluster).await
     } else {
         Ok(())
+    }
+}
+
+/// Removes the settings that would let the copy start without authentication or TLS. As for any new
+/// cluster, the user has to write those.
+fn leave_out_open_settings(spec: &mut Value, change: &Value, to: &str) {
+    let mut left_out = json!({});
+    for (path, open) in [
+        ("/auth/enabled", json!(false)),
+        ("/tls/client/mode", json!("Disabled")),
+        ("/tls/client/mode", json!("Permissive")),
+        ("/tls/peer/mode", json!("Disabled")),
+    ] {
+        if spec.pointer(path) == Some(&open) && change.pointer(path).is_none() {
+            let keys = path.rsplit('/').filter(|key| !key.is_empty());
+            let patch = |value| keys.clone().fold(value, |it, key| json!({key: it}));
+            json_patch::merge(spec, &patch(Value::Null));
+            json_patch::merge(&mut left_out, &patch(open));
+        }
+    }
+
+    if left_out != json!({}) {
+        eprintln!(
+            "Note: {to} does not inherit the settings that turn authentication or TLS off. To keep \
+             them, restore with --spec '{left_out}'."
+        );
     }
 }
 

@@ -301,7 +301,31 @@ async fn restore_refuses_a_name_whose_volumes_are_left() {
     assert!(harness.get("metastoreclusters/old").is_null());
 }
 
-/// The defaults have no client TLS and no authentication, so they would expose the data.
+#[tokio::test]
+async fn copy_of_an_open_cluster_is_open_only_on_request() {
+    let harness = three_member_cluster().await;
+    harness.insert("metastorebackups/b", backup_object("b", "c"));
+    let access = |name: &str| {
+        let copy = harness.get(&format!("metastoreclusters/{name}"));
+        let copy: MetaStoreCluster = serde_json::from_value(copy).unwrap();
+        let access = copy.access();
+        (access.auth_enabled, access.client_tls_mode.is_encrypted())
+    };
+
+    let output = run_plugin(&harness, &["restore", "b", "--to", "closed"], "").await;
+    assert_eq!(access("closed"), (true, true));
+
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    let advice = stderr.split('\'').nth(1).unwrap();
+    plugin(
+        &harness,
+        &["restore", "b", "--to", "open", "--spec", advice],
+    )
+    .await;
+    assert_eq!(access("open"), (false, false));
+}
+
+/// The default volumes may be too small, and the default CA is not the one that clients trust.
 #[tokio::test]
 async fn restore_of_a_deleted_cluster_does_not_guess_its_settings() {
     let harness = Harness::new(Server::default()).await;
