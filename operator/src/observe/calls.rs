@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use metastore_cli::text_file;
 use metastore_operator_api::{MirrorStatus, names};
 use metastore_operator_core::{LoginState, MemberObservation, Probe, StorageState};
 use metastore_operator_resources::{CONFIG_FILE, Cluster, serves_client_tls};
@@ -130,7 +131,8 @@ async fn log_in(
     let root_from_file = desired_root
         .as_deref()
         .filter(|_| owns_root)
-        .and_then(changed_by_reading_from_file);
+        .and_then(|password| text_file::password(password.as_bytes()).ok())
+        .filter(|password| Some(password) != desired_root.as_ref());
     let attempts = [
         (names::OPERATOR_USER, operator, operator_login),
         ("root", desired_root, LoginState::OnlyRoot),
@@ -143,12 +145,18 @@ async fn log_in(
     // `OnlyRoot` and `Rejected` trigger password resets, so a transient failure must not count as a
     // rejection.
     let mut all_rejected = true;
-    'attempts: for (user, password, login) in attempts {
+    'attempts: for (user, password, mut login) in attempts {
         let Some(password) = password else { continue };
         for client in clients.values() {
             match client.log_in(user, password).await {
                 Ok(None) => return (Some(false), LoginState::Unknown),
                 Ok(Some(token)) => {
+                    let (desired, from_file) = (desired_root.as_deref(), root_from_file.as_deref());
+                    if login == LoginState::Operator
+                        && has_root_from_file(client, desired, from_file).await
+                    {
+                        login = LoginState::RootPasswordChanged;
+                    }
                     for client in clients.values_mut() {
                         *client = client.with_token(Some(token.clone()));
                     }
@@ -183,11 +191,19 @@ async fn log_in(
     )
 }
 
-/// Returns what `--root-password-file` makes of a password, if that differs from it.
-fn changed_by_reading_from_file(password: &str) -> Option<String> {
-    let text = password.strip_prefix('\u{feff}').unwrap_or(password);
-    let text = text.trim_end_matches(['\r', '\n']);
-    (text != password).then(|| text.to_owned())
+/// Whether root has the password `from_file` instead of `desired`. The operator's own user survives
+/// an in-place restore, so its login does not reveal that.
+async fn has_root_from_file(
+    client: &MemberClient,
+    desired: Option<&str>,
+    from_file: Option<&str>,
+) -> bool {
+    let Some((desired, from_file)) = desired.zip(from_file) else {
+        return false;
+    };
+    let login = client.log_in("root", desired).await;
+    login.is_err_and(|error| error.is_password_rejected())
+        && client.log_in("root", from_file).await.is_ok()
 }
 
 pub(crate) async fn probe(

@@ -171,6 +171,18 @@ async fn root_password_with_invisible_characters_is_reset() {
     .await;
 }
 
+/// The restore reads root's password as from a file, and leaves the operator's user as it is.
+#[tokio::test]
+async fn root_password_with_a_final_newline_is_set_again_after_a_restore() {
+    let harness = cluster_with_auth().await;
+    harness.world().object_mut("secrets/c-root")["data"]["password"] = base64("new\n");
+    converge(&harness, "a new password", passwords_match_secrets).await;
+
+    let restored = ("root".to_owned(), "new".to_owned());
+    harness.world().state.auth.users.extend([restored]);
+    converge(&harness, "root is restored", passwords_match_secrets).await;
+}
+
 #[tokio::test]
 async fn cluster_survives_deletion_of_all_secrets() {
     let harness = cluster_with_auth().await;
