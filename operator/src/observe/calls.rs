@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use metastore_cli::text_file;
-use metastore_operator_api::{MirrorStatus, names};
+use metastore_operator_api::{ClientTlsMode, MirrorStatus, names};
 use metastore_operator_core::{LoginState, MemberObservation, Probe, StorageState};
-use metastore_operator_resources::{CONFIG_FILE, Cluster, serves_client_tls};
+use metastore_operator_resources::{CONFIG_FILE, Cluster, client_tls_mode};
 
 use super::secrets::Passwords;
 use crate::context::Context;
@@ -34,7 +34,8 @@ pub(crate) fn member_clients(
 
             // Use the URL scheme from the member's own config, which may lag behind the spec.
             // Prefer TLS if the member serves both TLS and plaintext.
-            let is_encrypted = serves_tls(&member.name, config_maps)
+            let is_encrypted = tls_mode(&member.name, config_maps)
+                .map(|mode| mode.is_encrypted())
                 .unwrap_or(cluster.spec.tls.client.mode().is_encrypted());
             let (scheme, tls) = if is_encrypted {
                 ("https", tls)
@@ -62,9 +63,12 @@ pub(crate) fn member_clients(
 }
 
 /// Whether a member's config enables client TLS. `None` if the config is missing or unreadable.
-pub(crate) fn serves_tls(member: &str, config_maps: &BTreeMap<String, ConfigMap>) -> Option<bool> {
+pub(crate) fn tls_mode(
+    member: &str,
+    config_maps: &BTreeMap<String, ConfigMap>,
+) -> Option<ClientTlsMode> {
     let file = config_maps.get(member)?.data.as_ref()?.get(CONFIG_FILE)?;
-    serves_client_tls(file)
+    client_tls_mode(file)
 }
 
 /// Like [`log_in`], but a cached pass keeps the token of its session for as long as that is valid.

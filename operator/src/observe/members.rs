@@ -7,7 +7,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::{Client, ResourceExt};
-use metastore_operator_api::names;
+use metastore_operator_api::{ClientTlsMode, names};
 use metastore_operator_core::{
     MemberObservation, MemberPhase, PodObservation, Probe, RestoreProgress, StorageState,
     WaitingReason,
@@ -17,7 +17,7 @@ use metastore_operator_resources::{
 };
 
 use super::Children;
-use super::calls::serves_tls;
+use super::calls::tls_mode;
 use super::volumes::observe_claim;
 use crate::waiting::{detailed_waiting_reason, last_warning, waiting_reason};
 
@@ -44,6 +44,7 @@ pub(crate) fn member(
             .unwrap_or_default(),
         _ => Vec::new(),
     };
+    let tls_mode = tls_mode(&name, config_maps);
 
     MemberObservation {
         desired_replicas: set
@@ -67,7 +68,8 @@ pub(crate) fn member(
         initial_cluster_for_new_member,
         has_config_drift: false,
         needs_pinning: false,
-        lacks_tls: serves_tls(&name, config_maps) == Some(false),
+        lacks_tls: tls_mode == Some(ClientTlsMode::Disabled),
+        requires_tls: tls_mode == Some(ClientTlsMode::Required),
         pod_error: None,
         unresolved_host: None,
         template_applied_at: template_applied_at(set),

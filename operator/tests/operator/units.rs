@@ -447,7 +447,8 @@ fn table_columns_are_measured_in_characters() {
 
 #[test]
 fn client_tls_is_read_from_the_setting_itself() {
-    let serves_tls = metastore_operator_resources::serves_client_tls;
+    let serves_tls =
+        |file: &str| Some(metastore_operator_resources::client_tls_mode(file)?.is_encrypted());
     let file = |urls: &str| {
         format!("# listen-client-urls: \"https://a\"\nlisten-client-urls: \"{urls}\"\n")
     };

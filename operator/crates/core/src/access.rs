@@ -45,15 +45,23 @@ pub(crate) fn access_error(spec: &ClusterSpec, observed: &Observation) -> Option
 
     let persisted = observed.persisted.as_ref()?;
     let has_served = persisted.cluster_id.is_some() || persisted.restore.is_some();
-    let current = persisted_access(persisted)?.client_tls_mode;
-    let locks_clients_out = match (current, mode) {
-        (ClientTlsMode::Required, ClientTlsMode::Disabled) => true,
+    let recorded = persisted_access(persisted)?.client_tls_mode;
+    // The record says `Permissive` before the members have restarted with it. Until they have, no
+    // client can have switched.
+    let mut members = observed.members.iter().filter(|it| !it.is_deleting);
+    let (opposite, locks_clients_out) = match mode {
+        ClientTlsMode::Permissive => return None,
+        ClientTlsMode::Disabled => (
+            ClientTlsMode::Required,
+            recorded == ClientTlsMode::Required || members.any(|it| it.requires_tls),
+        ),
         // A cluster that is recreated over its PVCs has no connected clients.
-        (ClientTlsMode::Disabled, ClientTlsMode::Required) => {
-            observed.members.iter().any(|member| !member.is_deleting)
-        }
-        _ => false,
+        ClientTlsMode::Required => (
+            ClientTlsMode::Disabled,
+            members.any(|it| recorded == ClientTlsMode::Disabled || it.lacks_tls),
+        ),
     };
-    (has_served && locks_clients_out)
-        .then(|| format!("the cluster has tls.client.mode {current:?}: {CLIENT_TLS_TRANSITION}"))
+    // A mode that has been accepted once stays valid, whatever a single member's config says.
+    (has_served && recorded != mode && locks_clients_out)
+        .then(|| format!("the cluster has tls.client.mode {opposite:?}: {CLIENT_TLS_TRANSITION}"))
 }

@@ -405,6 +405,8 @@ pub struct MemberObservation {
     pub needs_pinning: bool,
     /// The member is configured without client TLS.
     pub lacks_tls: bool,
+    /// The member is configured to accept only clients that use TLS.
+    pub requires_tls: bool,
     /// When the member was last defragmented.
     pub defragmented_at: Option<Timestamp>,
     /// When its StatefulSet's template was last set, if known.

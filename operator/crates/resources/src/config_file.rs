@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use metastore_operator_api::extra_config::TYPED_KEYS;
-use metastore_operator_api::{CompactionMode, DurationText, TlsMode, names};
+use metastore_operator_api::{ClientTlsMode, CompactionMode, DurationText, TlsMode, names};
 use serde_json::{Value, json};
 
 use crate::context::Cluster;
@@ -273,10 +273,15 @@ fn read_setting(file: &str, key: &str) -> Option<String> {
     serde_json::from_str(value).ok()
 }
 
-/// Whether a member with this config file serves clients with TLS. `None` if the file does not say.
-pub fn serves_client_tls(file: &str) -> Option<bool> {
+/// Returns how a member with this config file serves clients. `None` if the file does not say.
+pub fn client_tls_mode(file: &str) -> Option<ClientTlsMode> {
     let urls = read_setting(file, "listen-client-urls")?;
-    Some(urls.split(',').any(|url| url.starts_with("https://")))
+    let has = |scheme| urls.split(',').any(|url| url.starts_with(scheme));
+    Some(match (has("https://"), has("http://")) {
+        (false, _) => ClientTlsMode::Disabled,
+        (true, true) => ClientTlsMode::Permissive,
+        (true, false) => ClientTlsMode::Required,
+    })
 }
 
 /// Parses the member names and peer URLs from a joining member's config file.

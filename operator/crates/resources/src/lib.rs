@@ -27,8 +27,8 @@ mod third_party;
 
 pub use client_environment::client_environment;
 pub use config_file::{
-    CONFIG_DIR, CONFIG_FILE, DATA_DIR, MemberStart, VOLUME_DIR, config_file,
-    initial_cluster_for_new_member, serves_client_tls,
+    CONFIG_DIR, CONFIG_FILE, DATA_DIR, MemberStart, VOLUME_DIR, client_tls_mode, config_file,
+    initial_cluster_for_new_member,
 };
 pub use context::{Capabilities, Cluster, PlatformSettings};
 pub use history::{history_objects, history_secrets, history_test_restore};

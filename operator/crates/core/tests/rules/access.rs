@@ -174,6 +174,25 @@ fn rules_of_the_crd_also_hold_for_kept_values() {
 }
 
 #[test]
+fn permissive_counts_only_once_all_members_have_it() {
+    let mode = |mode: &str| json!({"tls": {"client": {"mode": mode}}});
+
+    for (from, to) in [("Disabled", "Required"), ("Required", "Disabled")] {
+        let mut observed = created_with(mode(from));
+        let recorded = resolve(mode("Permissive"), &context_of(&observed));
+        observed.persisted.as_mut().unwrap().access = Some(recorded);
+
+        for has_restarted in [false, true] {
+            observed.members[2].lacks_tls = !has_restarted && from == "Disabled";
+            observed.members[2].requires_tls = !has_restarted && from == "Required";
+            let decision = decide_with(mode(to), &observed);
+            let accepted = condition(&decision.status, "Accepted");
+            assert_eq!(accepted.status == "True", has_restarted, "{from} to {to}");
+        }
+    }
+}
+
+#[test]
 fn new_cluster_without_peer_tls_must_disable_authentication_explicitly() {
     let mut value = json!({"tls": {"peer": {"mode": "Disabled"}}});
     let why = decide_with(value.clone(), &Observation::default()).why;
