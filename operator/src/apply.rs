@@ -29,7 +29,7 @@ use crate::observe::{
     missing_passwords, obsolete_display_name, obsolete_objects,
 };
 use crate::random::random_string;
-use crate::{certificates, persisted_state};
+use crate::{certificates, persisted_state, users};
 
 /// Length of a generated password. 32 characters from an alphabet of 27 give more than 128 bits of
 /// entropy.
@@ -224,7 +224,9 @@ impl Applier<'_> {
 
     async fn sign_certificates(&self) -> anyhow::Result<()> {
         let observed = &self.observed.observation.certificates;
-        certificates::write(&self.context.client, self.cluster, observed, self.now).await
+        let client = &self.context.client;
+        let sync_users = Box::pin(users::sync(self));
+        certificates::write(client, self.cluster, observed, sync_users, self.now).await
     }
 
     async fn apply_shared_objects(&self) -> anyhow::Result<()> {

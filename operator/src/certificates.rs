@@ -1,6 +1,8 @@
 //! Observes and writes the TLS Secrets that the operator manages with its built-in certificate
-//! authorities (CAs). [`CertificateAuthority`] makes the decisions.
+//! authorities (CAs), or copies from [`cert_manager`]. [`CertificateAuthority`] makes the decisions
+//! for the former.
 
+mod cert_manager;
 mod inspect;
 mod leaves;
 mod secrets;
@@ -8,6 +10,8 @@ mod signing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::bail;
+use futures::future::{BoxFuture, FutureExt, ready};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ObjectMeta};
@@ -16,23 +20,32 @@ use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::names;
 use metastore_operator_core::{
     CertificateAuthority, CertificatesObservation, RotationFacts, RotationStep, leaf_lifetime,
-    renewal_horizon,
+    may_wait_for_users, renewal_horizon,
 };
 use metastore_operator_resources::Cluster;
 
+use self::cert_manager::Copies;
+pub(crate) use self::cert_manager::reissue_if_older;
 pub(crate) use self::inspect::{IssuedCertificate, verify_client};
 use self::inspect::{ca_validity, key_error};
-pub(crate) use self::leaves::CERT_MANAGER_ANNOTATION;
 pub use self::leaves::LeafCertificate;
-use self::leaves::leaves;
+pub(crate) use self::leaves::is_from_cert_manager;
+use self::leaves::{CERT_MANAGER_ANNOTATION, leaves};
 use self::secrets::ca_secret;
+pub(crate) use self::secrets::read_trust;
 pub use self::secrets::{ca_patch, read_ca, secret_object};
 pub use self::signing::{issuer_of, new_ca, sign};
 use crate::kubernetes::{is_managed, merge_metadata, secret_string};
 use crate::member_client::TlsFiles;
 
+/// Updates the users' Secrets if it is awaited, and returns why one of them is not up to date.
+pub type UserSync<'a> = BoxFuture<'a, Option<String>>;
+
 /// Checks which certificates are ready and which must be issued.
-pub(crate) async fn observe(
+///
+/// # Errors
+/// Fails if a Secret cannot be read. Retry later.
+pub async fn observe(
     client: &Client,
     cluster: &Cluster<'_>,
     now: Timestamp,
@@ -55,13 +68,15 @@ pub(crate) async fn observe(
     for leaf in &leaves {
         observed.is_enabled = true;
         let secret = api.get_opt(&leaf.secret).await?;
+        if is_written_by_operator(cluster, leaf)
+            && secret.as_ref().is_some_and(|s| has_other_owner(s, cluster))
+        {
+            observed.is_ready = false;
+            let problem = format!("the Secret {} was not created by the operator", leaf.secret);
+            observed.problem = Some((reasons::NAME_CONFLICT.to_owned(), problem));
+            continue;
+        }
         if let Some(ca) = &leaf.ca {
-            if secret.as_ref().is_some_and(|s| has_other_owner(s, cluster)) {
-                observed.is_ready = false;
-                let problem = format!("the Secret {} was not created by the operator", leaf.secret);
-                observed.problem = Some((reasons::NAME_CONFLICT.to_owned(), problem));
-                continue;
-            }
             let ca = ca_by_name.get(ca);
             if leaf.needs_issuing(secret.as_ref(), ca, now, renewal_horizon) {
                 observed.due.push(leaf.secret.clone());
@@ -98,9 +113,13 @@ pub(crate) async fn observe(
             None => {
                 observed.is_ready = false;
                 if leaf.ca.is_none() {
+                    let source = if cert_manager::is_issuer(cluster) {
+                        names::issued_secret(&leaf.secret)
+                    } else {
+                        leaf.secret.clone()
+                    };
                     let problem = format!(
-                        "the Secret {} does not hold tls.crt, tls.key and ca.crt for {}",
-                        leaf.secret,
+                        "the Secret {source} does not hold tls.crt, tls.key and ca.crt for {}",
                         leaf.dns_names.join(", ")
                     );
                     observed.problem = Some((reasons::ISSUING.to_owned(), problem));
@@ -111,7 +130,15 @@ pub(crate) async fn observe(
 
     ca_by_name.retain(|name, ca| next_step(cluster, name, ca, &observed, now).is_some());
     observed.due.extend(ca_by_name.into_keys().cloned());
+    if cert_manager::is_issuer(cluster) {
+        let copies = Copies::read(client, cluster, now).await?;
+        observed.due.extend(copies.due());
+    }
     Ok(observed)
+}
+
+fn is_written_by_operator(cluster: &Cluster<'_>, leaf: &LeafCertificate) -> bool {
+    leaf.ca.is_some() || cert_manager::is_issuer(cluster)
 }
 
 /// Returns the rotation step that is due for the CA in the Secret `name`.
@@ -139,29 +166,56 @@ fn ca_secret_names(leaves: &[LeafCertificate]) -> BTreeSet<&String> {
     names.collect()
 }
 
-/// Whether the Secret has another owner. cert-manager's Secrets are adopted when the spec switches
-/// to the built-in CA.
+/// Whether the Secret has another owner. One that cert-manager has written is adopted.
 fn has_other_owner(secret: &Secret, cluster: &Cluster<'_>) -> bool {
     secret.data.as_ref().is_some_and(|data| !data.is_empty())
         && !is_managed(secret, cluster.name)
         && !secret.annotations().contains_key(CERT_MANAGER_ANNOTATION)
 }
 
-/// Reissues the certificates that are due, and creates or rotates their CAs as needed.
-pub(crate) async fn write(
+/// Reissues or copies the certificates that are due, and creates or rotates their CAs as needed.
+///
+/// # Errors
+/// Fails if a Secret cannot be read or written, or if a rotation has to wait for a user's Secret.
+/// Retry later.
+pub async fn write(
     client: &Client,
     cluster: &Cluster<'_>,
     observed: &CertificatesObservation,
+    sync_users: UserSync<'_>,
     now: Timestamp,
 ) -> anyhow::Result<()> {
-    let stale = &observed.due;
-    let leaves = leaves(cluster);
-    for name in ca_secret_names(&leaves) {
-        let ca_leaves = leaves.iter().filter(|leaf| leaf.ca.as_ref() == Some(name));
-        let ca_leaves: Vec<_> = ca_leaves.collect();
-        if stale.contains(name) || ca_leaves.iter().any(|leaf| stale.contains(&leaf.secret)) {
-            reconcile_ca(client, cluster, name, &ca_leaves, observed, now).await?;
-        }
+    if observed.due.is_empty() {
+        return Ok(());
+    }
+
+    // Neither CA has to wait for the other.
+    let name = names::peer_ca_secret(cluster.name);
+    let no_users = ready(None).boxed();
+    let for_peers = reconcile_ca(client, cluster, &name, observed, no_users, now).await;
+
+    if cert_manager::is_issuer(cluster) {
+        let copies = Copies::read(client, cluster, now).await?;
+        copies.write(sync_users).await?;
+    } else {
+        let name = names::ca_secret(cluster.name);
+        reconcile_ca(client, cluster, &name, observed, sync_users, now).await?;
+    }
+    for_peers
+}
+
+/// Fails if the pause of a rotation must not start yet, because a user's Secret lacks the last
+/// step. The next step would lock that user out.
+async fn wait_for_users(
+    cluster: &Cluster<'_>,
+    next_expiry: Option<Timestamp>,
+    sync_users: UserSync<'_>,
+    now: Timestamp,
+) -> anyhow::Result<()> {
+    if let Some(problem) = sync_users.await
+        && may_wait_for_users(&cluster.spec.tls, next_expiry, now)
+    {
+        bail!("the CA rotation is waiting for the users' Secrets: {problem}");
     }
     Ok(())
 }
@@ -170,8 +224,9 @@ pub(crate) async fn write(
 /// have no owner. They lose it when a cluster is deleted with `--cascade=orphan`.
 pub(crate) async fn adopt_orphans(client: &Client, cluster: &Cluster<'_>) -> kube::Result<()> {
     let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
-    for leaf in leaves(cluster).iter().filter(|leaf| leaf.ca.is_some()) {
-        if let Some(secret) = api.get_opt(&leaf.secret).await?
+    for leaf in leaves(cluster) {
+        if is_written_by_operator(cluster, &leaf)
+            && let Some(secret) = api.get_opt(&leaf.secret).await?
             && is_managed(&secret, cluster.name)
             && secret.owner_references().is_empty()
         {
@@ -190,16 +245,27 @@ async fn reconcile_ca(
     client: &Client,
     cluster: &Cluster<'_>,
     ca_name: &str,
-    leaves: &[&LeafCertificate],
     observed: &CertificatesObservation,
+    sync_users: UserSync<'_>,
     now: Timestamp,
 ) -> anyhow::Result<()> {
-    let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
-    let (secret, ca) = load_or_create_ca(&api, cluster, ca_name, leaves).await?;
     let stale = &observed.due;
+    let is_step_due = stale.iter().any(|name| name == ca_name);
+    let leaves = leaves(cluster);
+    let is_signed = |leaf: &&LeafCertificate| leaf.ca.as_deref() == Some(ca_name);
+    let leaves: Vec<_> = leaves.iter().filter(is_signed).collect();
+    if !is_step_due && !leaves.iter().any(|leaf| stale.contains(&leaf.secret)) {
+        return Ok(());
+    }
 
-    if stale.iter().any(|name| name == ca_name) {
+    let api: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
+    let (secret, ca) = load_or_create_ca(&api, cluster, ca_name, &leaves).await?;
+
+    if is_step_due {
         if let Some(step) = next_step(cluster, ca_name, &ca, observed, now) {
+            if step == RotationStep::StartPause {
+                wait_for_users(cluster, observed.next_expiry, sync_users, now).await?;
+            }
             tracing::info!(
                 secret = ca_name,
                 namespace = cluster.namespace,

@@ -50,7 +50,8 @@ pub mod testing {
     };
     pub use crate::backups::{reconcile_backup_once, reconcile_task_once};
     pub use crate::certificates::{
-        LeafCertificate, ca_patch, issuer_of, new_ca, read_ca, secret_object, sign,
+        LeafCertificate, ca_patch, issuer_of, new_ca, observe as observe_certificates, read_ca,
+        secret_object, sign, write as write_certificates,
     };
     pub use crate::context::Context;
     pub use crate::controller::{ErrorStreaks, contain};

@@ -212,11 +212,6 @@ async fn act_and_report(
     let name = key.1.as_str();
 
     let action = &decision.action;
-    // A step of a CA rotation requires that the users' Secrets have the previous step.
-    let due = &observed.observation.certificates.due;
-    if due.contains(&names::ca_secret(name)) {
-        users::sync(applier).await;
-    }
     let outcome = applier.apply(action).await;
     record_backoff(context, key, action, &outcome);
 

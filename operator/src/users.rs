@@ -114,15 +114,16 @@ async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result
     update_status(context, user, None, &outcome, Timestamp::now()).await
 }
 
-/// Syncs a cluster's users, if this replica is the leader.
-pub(crate) async fn sync(applier: &Applier<'_>) {
+/// Syncs a cluster's users, if this replica is the leader. Returns why a user's Secret may be out
+/// of date, if one is.
+pub(crate) async fn sync(applier: &Applier<'_>) -> Option<String> {
     let cluster = applier.cluster;
     let observed = &applier.observed.observation;
-    if !cluster.spec.auth.is_enabled()
-        || observed.is_deleting
-        || !applier.context.leadership.is_held()
-    {
-        return;
+    if !cluster.spec.auth.is_enabled() || observed.is_deleting {
+        return None;
+    }
+    if !applier.context.leadership.is_held() {
+        return Some("this operator replica is no longer the leader".to_owned());
     }
     let id = observed
         .persisted
@@ -137,20 +138,23 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
         _ => None,
     };
     let uses_tls = observed.service_uses_tls(cluster.spec);
-    if let Err(error) = sync_users(applier.context, cluster, uses_tls, admin, applier.now).await {
+    let outcome = sync_users(applier.context, cluster, uses_tls, admin, applier.now).await;
+    outcome.unwrap_or_else(|error| {
+        let error = format!("{error:#}");
         tracing::warn!(
             namespace = cluster.namespace,
             cluster = cluster.name,
-            error = format!("{error:#}"),
+            error,
             "failed to sync users"
         );
-    }
+        Some(error)
+    })
 }
 
 /// Makes a cluster's etcd users match its MetaStoreUser resources, and deletes each user that it
 /// has managed and whose MetaStoreUser is gone. Without `admin`, it only keeps their Secrets up to
 /// date, because certificates also expire while a cluster is paused or down. `uses_tls` selects the
-/// scheme of the Secrets' endpoint.
+/// scheme of the Secrets' endpoint. Returns why a user's Secret is out of date, if one is.
 ///
 /// # Errors
 /// Fails if the objects or the record of users cannot be read; retry later. Any other error affects
@@ -161,7 +165,7 @@ pub async fn sync_users(
     uses_tls: bool,
     admin: Option<UserAdmin<'_>>,
     now: Timestamp,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<String>> {
     let (mut users, mut undecodable) =
         list_with_undecodable::<MetaStoreUser>(&context.client, cluster.namespace).await?;
     users.retain(|user| {
@@ -223,7 +227,7 @@ pub async fn sync_users(
             tracing::warn!(namespace, user, %error, "failed to update a user's status");
         }
     }
-    Ok(())
+    Ok(secrets.first_outdated())
 }
 
 /// Returns the users that these objects managed when they could last be decoded.
@@ -268,6 +272,7 @@ async fn renew_or_warn(secrets: &UserSecrets<'_>, user: &MetaStoreUser) {
     {
         let namespace = user.namespace();
         let error = format_error_chain(&error);
+        secrets.mark_outdated(user, &format!("cannot be updated: {error}"));
         let user = user.name_any();
         tracing::warn!(namespace, user, error, "failed to update a user's Secret");
     }

@@ -19,6 +19,8 @@ use crate::kubernetes::secret_string;
 pub(crate) struct IssuedCertificate {
     pub(super) not_before: Timestamp,
     pub(crate) not_after: Timestamp,
+    /// `not_before`, or the creation of the Secret if that is later. Some issuers backdate.
+    pub(super) issued_at: Timestamp,
     /// The last common name of the subject, which is the one that members use.
     pub(crate) common_name: Option<String>,
     /// Subject alternative names (SANs): host names and IP addresses.
@@ -55,9 +57,11 @@ impl IssuedCertificate {
         let (not_before, not_after) = validity(&parsed)?;
         let common_name = parsed.subject().iter_common_name().last();
         let common_name = common_name.map(|name| String::from_utf8_lossy(name.as_slice()).into());
+        let created_at = secret.metadata.creation_timestamp.as_ref();
         Some(Self {
             not_before,
             not_after,
+            issued_at: created_at.map_or(not_before, |time| time.0.max(not_before)),
             common_name,
             names: names.filter_map(san_text).collect(),
         })
@@ -138,6 +142,32 @@ fn key_ids(certificate: &[u8]) -> Option<KeyIds> {
         }
     }
     Some(ids)
+}
+
+/// Returns the certificates of a bundle. Concatenating them gives a bundle again.
+pub(super) fn split_bundle(bundle: &str) -> Vec<String> {
+    const END: &str = "-----END CERTIFICATE-----";
+    let blocks = bundle.split_inclusive(END).filter(|it| it.ends_with(END));
+    blocks.map(|it| format!("{}\n", it.trim())).collect()
+}
+
+/// When the certificate in a Secret stops verifying, because an intermediate CA expires, or the
+/// last CA in `ca.crt` that may have signed the chain.
+pub(super) fn ca_expiry(secret: &Secret) -> Option<Timestamp> {
+    let certificates = |key| split_bundle(&secret_string(secret, key).unwrap_or_default());
+    let expiry = |certificate: &String| Some(ca_validity(certificate)?.1);
+    let authority = |it: &String| key_ids(it.as_bytes())?.authority_key_id;
+    let subject = |it: &String| key_ids(it.as_bytes())?.subject_key_id;
+
+    let chain = certificates("tls.crt");
+    let signer = chain.last().and_then(authority);
+    let mut roots = certificates("ca.crt");
+    if signer.is_some() && roots.iter().any(|it| subject(it) == signer) {
+        roots.retain(|it| subject(it) == signer);
+    }
+    let root_expiry = roots.iter().filter_map(expiry).max();
+    let intermediates = chain.iter().skip(1).filter_map(expiry);
+    intermediates.chain(root_expiry).min()
 }
 
 pub(super) fn ca_validity(certificate: &str) -> Option<(Timestamp, Timestamp)> {

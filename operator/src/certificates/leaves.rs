@@ -11,7 +11,14 @@ use super::inspect::{IssuedCertificate, is_signed_by, key_error, normalize_name}
 use crate::kubernetes::secret_string;
 
 /// Annotation that cert-manager sets on its Secrets.
-pub(crate) const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
+pub(super) const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
+
+/// Whether cert-manager has written the Secret, or the one from which it is copied.
+pub(crate) fn is_from_cert_manager(secret: &Secret) -> bool {
+    let keys = [CERT_MANAGER_ANNOTATION, names::COPIED_FROM_ANNOTATION];
+    keys.iter()
+        .any(|key| secret.annotations().contains_key(*key))
+}
 
 /// A leaf certificate that a cluster needs.
 pub struct LeafCertificate {
@@ -69,7 +76,7 @@ impl LeafCertificate {
                 is_signed_by_current: is_signed_by(secret, &ca.current.0),
                 needs_renewal,
             }),
-            None => needs_renewal || secret.annotations().contains_key(CERT_MANAGER_ANNOTATION),
+            None => needs_renewal || is_from_cert_manager(secret),
         }
     }
 }

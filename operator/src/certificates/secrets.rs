@@ -6,18 +6,23 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
-use metastore_operator_core::CertificateAuthority;
+use metastore_operator_core::{CertificateAuthority, IssuerTrust};
 use metastore_operator_resources::annotate;
 use serde_json::Value;
 
+use super::inspect::split_bundle;
 use crate::kubernetes::{patch_with_deletions, secret_string};
 
 /// Annotation on the CA Secret: the spec's `rotation` value when the CA was last created or
 /// rotated.
 const ROTATION_ANNOTATION: &str = "metastore.io/ca-rotation";
-/// Annotation on the CA Secret: when the pause after the last rotation step started. Empty until
-/// it has.
+/// Annotation on the CA Secret, or on the copies of cert-manager's Secrets: when the pause after
+/// the last rotation step started. Empty until it has.
 const PAUSE_ANNOTATION: &str = "metastore.io/ca-rotation-step-at";
+/// Annotations on the copies of cert-manager's Secrets: how many next CAs follow the current ones
+/// in `ca.crt`, and how many previous CAs follow those.
+const NEXT_CAS_ANNOTATION: &str = "metastore.io/next-cas";
+const PREVIOUS_CAS_ANNOTATION: &str = "metastore.io/previous-cas";
 
 /// Builds an opaque Secret from string values.
 pub fn secret_object(metadata: ObjectMeta, entries: &[(&str, String)]) -> Secret {
@@ -97,4 +102,37 @@ pub fn ca_patch(ca: &CertificateAuthority, resource_version: Option<String>) -> 
         &without_type(ca_secret(metadata, ca)),
         &without_type(secret_object(ObjectMeta::default(), &optional)),
     )
+}
+
+/// Reads which CAs a mounted Secret trusts. Without annotations that fit, all of them are current.
+/// Returns `None` if it has no CA.
+pub(crate) fn read_trust(secret: &Secret) -> Option<IssuerTrust> {
+    let mut current = split_bundle(&secret_string(secret, "ca.crt")?);
+    let annotation = |key: &str| secret.annotations().get(key);
+    let mut take_last = |key: &str| {
+        let count = annotation(key).and_then(|text| text.parse().ok());
+        let count = count.filter(|count: &usize| *count < current.len());
+        current.split_off(current.len() - count.unwrap_or(0))
+    };
+    let previous = take_last(PREVIOUS_CAS_ANNOTATION);
+    let next = take_last(NEXT_CAS_ANNOTATION);
+
+    (!current.is_empty()).then(|| IssuerTrust {
+        current,
+        next,
+        previous,
+        pause_started_at: annotation(PAUSE_ANNOTATION).and_then(|text| text.parse().ok()),
+    })
+}
+
+/// Adds what [`read_trust`] needs besides `ca.crt`.
+pub(super) fn annotate_trust(metadata: &mut ObjectMeta, trust: &IssuerTrust) {
+    let paused_at = trust.pause_started_at.map(|time| time.to_string());
+    for (key, value) in [
+        (NEXT_CAS_ANNOTATION, trust.next.len().to_string()),
+        (PREVIOUS_CAS_ANNOTATION, trust.previous.len().to_string()),
+        (PAUSE_ANNOTATION, paused_at.unwrap_or_default()),
+    ] {
+        annotate(metadata, key, &value);
+    }
 }

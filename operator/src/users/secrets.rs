@@ -1,5 +1,7 @@
 //! The Secret of a `MetaStoreUser`: the endpoint, the CA, and a password or a certificate.
 
+use std::sync::OnceLock;
+
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams};
@@ -8,15 +10,15 @@ use kube::{Resource, ResourceExt};
 use metastore_certificates::VerifyError;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{Authentication, MetaStoreUser, names};
-use metastore_operator_core::lost_ca_note;
+use metastore_operator_core::{IssuerTrust, lost_ca_note};
 use metastore_operator_resources::{Cluster, annotate, string_map, user_certificate};
 use tokio::sync::OnceCell;
 
 use super::rejection;
 use crate::apply::PASSWORD_LENGTH;
 use crate::certificates::{
-    CERT_MANAGER_ANNOTATION, IssuedCertificate, issue_for_user, read_ca, secret_object,
-    verify_client,
+    IssuedCertificate, is_from_cert_manager, issue_for_user, read_ca, read_trust, reissue_if_older,
+    secret_object, verify_client,
 };
 use crate::context::Context;
 use crate::events::publish;
@@ -41,6 +43,7 @@ pub(super) struct UserSecrets<'a> {
     shared: OnceCell<Option<Secret>>,
     server: OnceCell<Option<Secret>>,
     ca: OnceCell<Option<Secret>>,
+    first_outdated: OnceLock<String>,
 }
 
 impl<'a> UserSecrets<'a> {
@@ -59,7 +62,19 @@ impl<'a> UserSecrets<'a> {
             shared: OnceCell::new(),
             server: OnceCell::new(),
             ca: OnceCell::new(),
+            first_outdated: OnceLock::new(),
         }
+    }
+
+    /// Records that the next step of a CA rotation could lock this user out.
+    pub(super) fn mark_outdated(&self, user: &MetaStoreUser, why: &str) {
+        let name = names::user_secret(&user.name_any());
+        (self.first_outdated).get_or_init(|| format!("the Secret {name} {why}"));
+    }
+
+    /// Describes the first Secret that was [marked](Self::mark_outdated).
+    pub(super) fn first_outdated(&self) -> Option<String> {
+        self.first_outdated.get().cloned()
     }
 
     /// Reads a user's Secret. Fails if the Secret belongs to a deleted MetaStoreUser, whose
@@ -116,12 +131,14 @@ impl<'a> UserSecrets<'a> {
             let holder = certificate.common_name.map(|it| format!("the user {it}"));
             let holder = holder.or_else(|| is_members.then(|| "a member".to_owned()));
             let mut source = shared;
+            let mut newer_trust = None;
             let keys: &[&str] = match holder {
                 None => {
                     if let Some(existing) = &existing
                         && self.would_lock_out(existing, shared).await?
                     {
                         source = existing;
+                        newer_trust = self.members_trust().await?;
                     }
                     &TLS_KEYS
                 }
@@ -139,6 +156,7 @@ impl<'a> UserSecrets<'a> {
             };
             let entry = |key: &&'static str| Some((*key, secret_string(source, key)?));
             entries.extend(keys.iter().filter_map(entry));
+            entries.extend(newer_trust.map(|trust| ("ca.crt", trust.trust_bundle())));
         }
 
         let secret = self.write(user, existing, &entries, &TLS_KEYS).await?;
@@ -153,9 +171,13 @@ impl<'a> UserSecrets<'a> {
             return Ok(false);
         }
 
-        let bundle = self.members_trust_bundle().await?.unwrap_or_default();
-        let is_accepted = |secret| verify_client(secret, &bundle, self.now).is_ok();
-        Ok(is_accepted(current) && !is_accepted(renewed))
+        let trust = self.members_trust().await?.unwrap_or_default();
+        let bundle = trust.members_bundle(self.now);
+        Ok(self.verifies(current, &bundle) && !self.verifies(renewed, &bundle))
+    }
+
+    fn verifies(&self, secret: &Secret, bundle: &str) -> bool {
+        verify_client(secret, bundle, self.now).is_ok()
     }
 
     fn uses_cert_manager(&self) -> bool {
@@ -163,12 +185,12 @@ impl<'a> UserSecrets<'a> {
         issuer.is_some_and(|issuer| issuer.cert_manager.is_some())
     }
 
-    /// The CAs that the members trust, which have also signed their own certificate.
-    async fn members_trust_bundle(&self) -> kube::Result<Option<String>> {
+    /// The CAs in the members' Secret, one of which has also signed their own certificate.
+    async fn members_trust(&self) -> kube::Result<Option<IssuerTrust>> {
         let name = self.cluster.tls_secrets().server;
         let secret = self.server.get_or_try_init(|| self.api.get_opt(&name));
         let secret = secret.await?.as_ref();
-        Ok(secret.and_then(|secret| secret_string(secret, "ca.crt")))
+        Ok(secret.and_then(read_trust))
     }
 
     /// Whether the operator may add keys to a user's Secret. An administrator may have created the
@@ -262,7 +284,7 @@ impl<'a> UserSecrets<'a> {
     /// certificate, the issuer has only just changed, so no CA was lost and there is no Warning.
     async fn report_lost_ca(&self, user: &MetaStoreUser, ca_name: &str) {
         if let Ok((shared, _)) = self.shared_certificate().await
-            && !shared.annotations().contains_key(CERT_MANAGER_ANNOTATION)
+            && !is_from_cert_manager(shared)
         {
             let reason = reasons::CA_REGENERATED;
             let note = lost_ca_note(ca_name);
@@ -279,24 +301,44 @@ impl<'a> UserSecrets<'a> {
         existing: Option<Secret>,
     ) -> anyhow::Result<()> {
         let issued = self.issued_certificate(user).await;
-
         // Do not create the Secret before there is a certificate, or a Pod could start without one.
-        if issued.is_ok() || existing.is_some() {
-            let mut entries = self.connection_entries(user);
-            entries.extend(issued.iter().flatten().cloned());
-            self.write(user, existing, &entries, &["password"]).await?;
+        if issued.is_err() && existing.is_none() {
+            return issued.map(drop);
+        }
+
+        let trust = self.members_trust().await?;
+        let mut entries = self.connection_entries(user);
+        entries.extend(trust.as_ref().map(|it| ("ca.crt", it.trust_bundle())));
+        if let Ok(issued) = &issued {
+            let must_wait = match &existing {
+                Some(existing) => self.would_lock_out(existing, issued).await?,
+                None => false,
+            };
+            if !must_wait {
+                let file = |key| (key, secret_string(issued, key).unwrap_or_default());
+                entries.extend([file("tls.crt"), file("tls.key")]);
+            }
+        }
+
+        let written = self.write(user, existing, &entries, &["password"]).await?;
+        if let Some(trust) = trust.filter(|it| !it.previous.is_empty())
+            && self.verifies(&written, &trust.trust_bundle())
+            && !self.verifies(&written, &trust.lasting_bundle())
+        {
+            self.mark_outdated(user, "still has a certificate from the previous CA");
         }
         issued.map(drop)
     }
 
-    /// Applies the user's Certificate, and returns the TLS files if the members accept them.
-    async fn issued_certificate(&self, user: &MetaStoreUser) -> anyhow::Result<Entries> {
+    /// Applies the user's Certificate. Returns cert-manager's Secret if the members' trust bundle
+    /// verifies it.
+    async fn issued_certificate(&self, user: &MetaStoreUser) -> anyhow::Result<Secret> {
         let login_name = user.login_name();
         let client = &self.context.client;
         let metadata = self.issued_metadata(user);
         let secrets = self.cluster.tls_secrets();
         let name = names::issued_user_secret(&user.name_any());
-        let Some(bundle) = self.members_trust_bundle().await? else {
+        let Some(trust) = self.members_trust().await? else {
             let message = format!(
                 "waiting for the certificate in the Secret {}",
                 secrets.server
@@ -314,6 +356,7 @@ impl<'a> UserSecrets<'a> {
             self.add_owner(user, issued).await?;
         }
 
+        let bundle = trust.trust_bundle();
         let ca_hash = short_hash(&bundle.clone().into());
         let desired = user_certificate(self.cluster, &metadata, &login_name, &ca_hash);
         let desired = with_applied_hash(desired);
@@ -325,19 +368,24 @@ impl<'a> UserSecrets<'a> {
 
         let common_name = |secret: &Secret| IssuedCertificate::read(secret)?.common_name;
         let issued = issued.filter(|secret| common_name(secret).as_ref() == Some(&login_name));
-        let verified = issued.map(|it| verify_client(&it, &bundle, self.now).map(|()| it));
+        let verified = issued.map(|it| (verify_client(&it, &bundle, self.now), it));
         let message = match verified {
-            Some(Ok(issued)) => {
-                let file = |key| (key, secret_string(&issued, key).unwrap_or_default());
-                return Ok(vec![("ca.crt", bundle), file("tls.crt"), file("tls.key")]);
+            Some((Ok(()), issued)) => return Ok(issued),
+            Some((Err(VerifyError::UnknownAuthority(_)), issued)) => {
+                // An issuer with a new CA for each certificate must not cause an endless loop.
+                if trust.is_settled()
+                    && let Some(newer) = IssuedCertificate::read(&issued)
+                {
+                    reissue_if_older(&self.api, self.cluster, &newer, self.now).await?;
+                }
+                format!(
+                    "the user's new certificate is from another CA than the one that the members \
+                     trust, so it is not in use yet. If this persists, see `kubectl describe \
+                     certificate {} {name}`",
+                    secrets.server
+                )
             }
-            Some(Err(VerifyError::UnknownAuthority(_))) => format!(
-                "the user's new certificate is from another CA than the one that the members \
-                 trust, so it is not in use yet. If this persists, make cert-manager reissue the \
-                 cluster's certificates: `kubectl delete secret {} {}`",
-                secrets.server, secrets.client
-            ),
-            Some(Err(_)) | None => format!(
+            Some((Err(_), _)) | None => format!(
                 "cert-manager has not issued a valid certificate: see `kubectl describe \
                  certificate {name}`"
             ),

@@ -48,7 +48,7 @@ pub const ABANDONED_AT_ANNOTATION: &str = "metastore.io/abandoned-at";
 /// Annotation on a Secret that an administrator created to choose a user's password: the name of
 /// the MetaStoreUser. It lets the operator keep updating the keys that it has added to the Secret.
 pub const USER_ANNOTATION: &str = "metastore.io/user";
-/// Annotation on a user's Secret: the Secret of cert-manager from which its certificate is copied.
+/// Annotation on a Secret: the Secret of cert-manager from which its certificate is copied.
 pub const COPIED_FROM_ANNOTATION: &str = "metastore.io/copied-from";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
@@ -178,7 +178,12 @@ pub fn user_secret(user: &str) -> String {
 /// A user's Certificate, and the Secret into which cert-manager writes. The operator copies from it
 /// to the [`user_secret`].
 pub fn issued_user_secret(user: &str) -> String {
-    format!("{}-issued", user_secret(user))
+    issued_secret(&user_secret(user))
+}
+
+/// The Secret into which cert-manager writes the certificate that the operator copies to `secret`.
+pub fn issued_secret(secret: &str) -> String {
+    format!("{secret}-issued")
 }
 
 /// The PVC of a member.

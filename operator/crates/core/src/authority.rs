@@ -22,12 +22,12 @@ use crate::timeouts::has_elapsed;
 /// Rotate the CA this long before it expires, so that its leaf certificates expire first.
 const CA_RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(365 * 24);
 /// The pause between the steps of a rotation, if the spec has no valid value.
-const DEFAULT_PAUSE: Duration = Duration::from_secs(86400);
+pub(crate) const DEFAULT_PAUSE: Duration = Duration::from_secs(86400);
 /// The pause if only members, and no clients, need the new trust bundle. Kubelets sync a changed
 /// Secret within two minutes.
-const MEMBERS_PAUSE: Duration = Duration::from_secs(600);
+pub(crate) const MEMBERS_PAUSE: Duration = Duration::from_secs(600);
 /// A certificate that expires sooner than this might not be valid at the next reconciliation.
-const LAST_CHANCE: SignedDuration = SignedDuration::from_mins(2);
+pub(crate) const LAST_CHANCE: SignedDuration = SignedDuration::from_mins(2);
 
 /// A certificate and its private key.
 pub type KeyPair = (String, String);
@@ -142,13 +142,7 @@ impl CertificateAuthority {
         if self.has_signing_key() {
             return pause;
         }
-
-        // Without the key, the cluster's certificates cannot be renewed during the pause, so it
-        // ends long before the first of them expires.
-        let left = facts.next_expiry.map(|expiry| expiry.duration_since(since));
-        let left = left.and_then(|left| Duration::try_from(left).ok());
-        let limit = left.unwrap_or_default().min(renew_before(tls)) / 2;
-        pause.min(limit).max(MEMBERS_PAUSE)
+        pause_without_renewals(pause, tls, facts.next_expiry, since)
     }
 
     /// Returns the CA after a step. `generate` creates the certificate and key of a new CA.
@@ -222,6 +216,26 @@ impl CertificateAuthority {
             || members_trust_successor
             || expiry.duration_since(now) < LAST_CHANCE
     }
+}
+
+/// Shortens a pause during which the cluster's certificates cannot be renewed, so that it ends long
+/// before the first of them expires.
+pub(crate) fn pause_without_renewals(
+    pause: Duration,
+    tls: &TlsSpec,
+    next_expiry: Option<Timestamp>,
+    since: Timestamp,
+) -> Duration {
+    let left = next_expiry.map(|expiry| expiry.duration_since(since));
+    let left = left.and_then(|left| Duration::try_from(left).ok());
+    let limit = left.unwrap_or_default().min(renew_before(tls)) / 2;
+    pause.min(limit).max(MEMBERS_PAUSE)
+}
+
+/// Whether a rotation may wait for a user's Secret that cannot be updated. Going on can lock that
+/// user out, but the expiry of the cluster's certificates would lock everybody out.
+pub fn may_wait_for_users(tls: &TlsSpec, next_expiry: Option<Timestamp>, now: Timestamp) -> bool {
+    next_expiry.is_none_or(|expiry| expiry > now + renew_before(tls) / 4)
 }
 
 /// Returns the lifetime of a leaf certificate.

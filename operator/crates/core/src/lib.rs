@@ -34,6 +34,7 @@ mod effective_spec;
 mod failure;
 mod health;
 mod history;
+mod issuer_trust;
 mod job;
 mod managed_users;
 mod manifest;
@@ -74,6 +75,7 @@ pub use effective_spec::{EffectiveSpec, SpecContext, next_tls_mode};
 pub use failure::{
     ReconcileFailure, status_after_action, status_after_failed_observation, undecodable_conditions,
 };
+pub use issuer_trust::{IssuerFacts, IssuerTrust, TrustStep, is_outliving_its_ca};
 pub use job::*;
 pub use managed_users::{ManagedUsers, TooManyUsers};
 pub use manifest::*;

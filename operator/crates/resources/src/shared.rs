@@ -2,6 +2,7 @@
 //! and PodMonitors.
 
 use core::net::IpAddr;
+use core::time::Duration;
 
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -13,7 +14,7 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use metastore_operator_api::{IssuerReference, ServiceType, names};
+use metastore_operator_api::{IssuerReference, ServiceType, TlsSpec, names};
 use serde_json::Value;
 
 use crate::context::{Capabilities, Cluster};
@@ -371,6 +372,9 @@ fn qualified_names(cluster: &Cluster<'_>, name: &str) -> Vec<String> {
 /// Builds the cert-manager Certificates, if the spec asks for them. Peer certificates always come
 /// from the built-in CA, since an issuer could let other namespaces obtain a certificate for a
 /// member's host name.
+///
+/// A Certificate has the name of the mounted Secret, but cert-manager writes to another one,
+/// because a renewed certificate may be from a CA that nobody trusts yet.
 fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
     let tls = &cluster.spec.tls;
     let Some(issuer) = tls
@@ -385,13 +389,14 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
     let certificate = |secret: &str, alt_names: Vec<String>, usages: &[&str]| {
         let is_address = |name: &String| name.parse::<IpAddr>().is_ok();
         let (ip_addresses, dns_names) = alt_names.into_iter().partition(is_address);
+        let issued_secret = names::issued_secret(secret);
         let spec = CertificateSpec {
             // The JSON gateway and the web UI reject a client certificate with a common name.
             common_name: (secret != secrets.client).then_some(secret),
             usages,
             dns_names,
             ip_addresses,
-            ..client_certificate(cluster, &issuer.issuer_ref, secret)
+            ..client_certificate(cluster, &issuer.issuer_ref, &issued_secret)
         };
         object(CERTIFICATE, cluster.metadata(secret), Some(spec))
     };
@@ -423,9 +428,7 @@ fn client_certificate<'a>(
         subject: None,
         secret_template: None,
         duration: tls.duration.go_notation(),
-        // cert-manager requires `renewBefore` < `duration`, and defaults to a third of `duration`.
-        renew_before: (tls.renew_before.parse() < tls.duration.parse())
-            .then(|| tls.renew_before.go_notation()),
+        renew_before: accepted_renew_before(tls),
         private_key: PrivateKey {
             algorithm: "ECDSA",
             size: 256,
@@ -436,6 +439,16 @@ fn client_certificate<'a>(
         dns_names: Vec::new(),
         ip_addresses: Vec::new(),
     }
+}
+
+/// cert-manager requires a `renewBefore` of at least five minutes, and below `duration`. It
+/// defaults to a third of `duration`.
+fn accepted_renew_before(tls: &TlsSpec) -> Option<String> {
+    let desired = tls.renew_before.parse();
+    if desired < Some(Duration::from_mins(5)) {
+        return Some("5m".to_owned());
+    }
+    (desired < tls.duration.parse()).then(|| tls.renew_before.go_notation())
 }
 
 /// Builds the cert-manager Certificate of a user, whose Secret has the name and labels of

@@ -492,9 +492,14 @@ fn certificates_include_alt_names_and_ip_addresses() {
 }
 
 #[test]
-fn certificates_omit_a_renewal_period_that_cert_manager_rejects() {
-    for (duration, expected) in [("721h", json!("720h")), ("720h", json!(null))] {
+fn certificates_never_have_a_renewal_period_that_cert_manager_rejects() {
+    for (duration, renew_before, expected) in [
+        ("721h", "720h", json!("720h")),
+        ("720h", "720h", json!(null)),
+        ("1h", "4m59s", json!("5m")),
+    ] {
         let mut spec = secure_spec();
+        spec.tls.renew_before = renew_before.into();
         spec.tls.duration = duration.into();
         let capabilities = Capabilities {
             cert_manager: true,

@@ -13,6 +13,7 @@ use metastore_tests::{Binary, Client, Member, MemberBuilder};
 
 use super::*;
 
+mod ca_change;
 mod ownership;
 mod renewal;
 mod revocation;

@@ -3,7 +3,7 @@
 # shellcheck shell=bash disable=SC2154 # part.sh sets the variables.
 
 cert_manager_directory=$("$root/tests/tools/install-cert-manager.sh" | tail -n 1)
-issued_secrets=(issued-server-tls issued-client-tls)
+mounted_secrets=(issued-server-tls issued-client-tls)
 
 install_cert_manager_crds() {
     kubectl apply --server-side -f "$cert_manager_directory/crds"
@@ -13,7 +13,7 @@ step "cert-manager's CRDs are installed" install_cert_manager_crds
 "$cert_manager_directory/cert-manager" >"$CLUSTER_DIR/logs/cert-manager.log" 2>&1 &
 
 secret_serial() { field secret "$1" '{.data.tls\.crt}' | base64 -d | openssl x509 -noout -serial; }
-presents_current_certificate() { local serial; serial=$(secret_serial issued-server-tls) && output_is "$serial" certificate_serial "$1"; }
+presents_current_certificate() { local serial; serial=$(secret_serial issued-server-tls-issued) && output_is "$serial" certificate_serial "$1"; }
 # Prints a value for each member that changes when the member restarts.
 member_incarnations() { for member in $(members issued); do incarnation "$member-0"; done; }
 # Checks that the members reloaded the Secrets without restarting, and that they accept the
@@ -61,38 +61,82 @@ was_renewed_twice() { [ "$(field certificate "$1" '{.status.revision}')" -ge 3 ]
 renew_certificates() {
     local name
     patch_cluster issued 3 '{"spec":{"tls":{"renewBefore":"59m30s"}}}'
-    for name in "${issued_secrets[@]}" shop-user-issued; do eventually "$name is renewed twice" was_renewed_twice "$name"; done
+    for name in "${mounted_secrets[@]}" shop-user-issued; do eventually "$name is renewed twice" was_renewed_twice "$name"; done
     patch_cluster issued 3 '{"spec":{"tls":{"renewBefore":"20m"}}}'
     uses_current_certificates
 }
 step_under_load issued-clients "scheduled renewals" renew_certificates
 
+has_new_serial() { local serial; serial=$(secret_serial "$1") && [ "$serial" != "$2" ]; }
 # reissue SECRET…
 reissue() {
-    local name
-    kubectl delete secret "$@"
-    for name in "$@"; do eventually "$name is reissued" secret_serial "$name"; done
+    local name serial
+    for name in "$@"; do
+        serial=$(secret_serial "$name")
+        kubectl delete secret "$name"
+        wake_operator
+        eventually "$name is reissued" has_new_serial "$name" "$serial"
+    done
 }
+# The operator does not watch Secrets, and would notice a change only within a minute.
+wake_operator() { kubectl annotate msc issued --overwrite "example.org/woken-at=$(now)"; }
 rotate_keys() {
-    reissue "${issued_secrets[@]}"
+    reissue "${mounted_secrets[@]}"
     uses_current_certificates
 }
 step_under_load issued-clients "deleted Secrets are reissued with new private keys" rotate_keys
-renew_user_with_new_ca() {
+
+# --- The issuer's CA changes, and the user's certificate is the first to be renewed.
+
+ca_count() { field secret "$1" '{.data.ca\.crt}' | base64 -d | grep -c BEGIN; }
+is_pausing() { [ -n "$(field secret issued-client-tls '{.metadata.annotations.metastore\.io/ca-rotation-step-at}')" ]; }
+# has_loaded POD SECRET: whether the kubelet has updated the Pod's files.
+has_loaded() {
+    local file uid found=
+    uid=$(field pod "$1" '{.metadata.uid}')
+    for file in "$CLUSTER_DIR/node-$(node_of "$1")/var/lib/kubelet/pods/$uid"/volumes/kubernetes.io~*/*/tls.crt; do
+        [ "$(cat "$file" "${file%/*}/ca.crt")" != "$(field secret "$2" '{.data.tls\.crt}' | base64 -d; field secret "$2" '{.data.ca\.crt}' | base64 -d)" ] || found=1
+    done
+    [ -n "$found" ]
+}
+# Each command opens a new connection.
+all_can_connect() {
+    output_is word value issued secret
+    kubectl metastore shell issued --user shop -- metastorectl put shop/a b
+    eventually "the cluster is ready" has_converged issued 3
+}
+# A pause lasts at least ten minutes, so the test ends it once the members have their files.
+end_pause() {
+    local member
+    eventually "the pause has started" is_pausing
+    all_can_connect
+    for member in $(members issued); do eventually "$member has its files" has_loaded "$member-0" issued-server-tls; done
+    all_can_connect
+    kubectl annotate secret issued-server-tls --overwrite metastore.io/ca-rotation-step-at=2020-01-01T00:00:00Z
+    wake_operator
+}
+trust_new_ca() {
+    secret_serial issued-server-tls >"$work/old-serial"
     reissue company-ca
     kubectl wait --for=condition=Ready issuer/company-ca --timeout="${timeout_seconds}s"
     reissue shop-user-issued
-    eventually "the user reports the new CA" eval 'kubectl get msu shop | grep "from another CA"'
-    kubectl metastore shell issued --user shop -- metastorectl put shop/a b
+    eventually "the user trusts both CAs" output_is 2 ca_count shop-user
+    eventually "both certificates are reissued" secret_serial issued-client-tls-issued
+    output_is "$(<"$work/old-serial")" secret_serial issued-server-tls
+    end_pause
 }
-step_under_load issued-clients "a user keeps its certificate while only the issuer has a new CA" renew_user_with_new_ca
-# The clients still trust only the old CA, so this also shows that their connections stay open.
-rotate_ca() {
-    rotate_keys
-    kubectl wait --for=condition=Ready msu/shop --timeout="${timeout_seconds}s"
+step_under_load issued-clients "the issuer's new CA is trusted before it is used" trust_new_ca
+use_new_ca() {
+    eventually "the new certificate is copied" has_new_serial issued-server-tls "$(<"$work/old-serial")"
+    eventually "the old CA is retired" output_is 1 field secret issued-client-tls '{.metadata.annotations.metastore\.io/previous-cas}'
+    end_pause
+    eventually "the user trusts only one CA" output_is 1 ca_count shop-user
     output_is "$(field secret company-ca '{.data.tls\.crt}')" field secret issued-server-tls '{.data.ca\.crt}'
+    all_can_connect
+    kubectl wait --for=condition=Ready msu/shop --timeout="${timeout_seconds}s"
+    uses_current_certificates
 }
-step_under_load issued-clients "the CA is rotated" rotate_ca
+step_under_load issued-clients "the new CA is used, and then the old one is distrusted" use_new_ca
 step "the clients' history is checked" stop_clients issued-clients
 show_verdict issued-clients
 

@@ -31,6 +31,7 @@ mod effective_spec;
 mod evidence;
 mod health;
 mod history;
+mod issuer_trust;
 mod lifecycle;
 mod membership;
 mod nodes;

@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn another_ca(fixture: &Fixture) -> CertificateAuthority {
+pub(super) fn another_ca(fixture: &Fixture) -> CertificateAuthority {
     CertificateAuthority {
         current: new_ca(&cluster(&fixture.spec, &fixture.platform)).unwrap(),
         ..fixture.ca.clone()
     }
 }
 
-fn use_cert_manager(fixture: &mut Fixture) {
+pub(super) fn use_cert_manager(fixture: &mut Fixture) {
     fixture.set_issuer(json!({"certManager": {"issuerRef": {"name": "ca"}}}));
 }
 
