@@ -18,7 +18,7 @@ use metastore_operator_core::{
 use metastore_operator_resources::{Cluster, string_map, to_json};
 use metastore_revision_model::prefix_end;
 
-use super::secrets::UserSecrets;
+use super::secrets::{UserSecrets, has_edited_password};
 use super::{UserAdmin, applied_password, rejection};
 use crate::apply::PASSWORD_LENGTH;
 use crate::context::Context;
@@ -447,7 +447,9 @@ impl<'a> AdminSession<'a> {
             password,
             applied,
             is_current,
-            is_generated: is_own_secret && (may_generate || self.is_marked_generated(&name)),
+            is_generated: is_own_secret
+                && !has_edited_password(&secret)
+                && (may_generate || self.is_marked_generated(&name)),
             remark,
         })
     }

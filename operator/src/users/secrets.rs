@@ -501,6 +501,13 @@ impl<'a> UserSecrets<'a> {
         let mut desired = secret_object(self.metadata(user), entries);
         self.mark_source(user, &mut desired.metadata);
         let Some(mut existing) = existing else {
+            if let Some(hash) = password_hash(&desired) {
+                annotate(
+                    &mut desired.metadata,
+                    names::GENERATED_PASSWORD_ANNOTATION,
+                    &hash,
+                );
+            }
             return self.api.create(&PostParams::default(), &desired).await;
         };
         existing.metadata.managed_fields = None;
@@ -533,6 +540,18 @@ impl<'a> UserSecrets<'a> {
         let patch = patch_with_deletions(&updated, &existing);
         merge(&self.api, &existing.name_any(), &patch).await
     }
+}
+
+fn password_hash(secret: &Secret) -> Option<String> {
+    Some(short_hash(&secret_string(secret, "password")?.into()))
+}
+
+/// Whether somebody has replaced the password that the operator had generated.
+pub(super) fn has_edited_password(secret: &Secret) -> bool {
+    let generated = secret
+        .annotations()
+        .get(names::GENERATED_PASSWORD_ANNOTATION);
+    generated.is_some() && generated != password_hash(secret).as_ref()
 }
 
 fn not_ours(kind: &str, name: &str) -> anyhow::Error {

@@ -50,6 +50,8 @@ pub const ABANDONED_AT_ANNOTATION: &str = "metastore.io/abandoned-at";
 pub const USER_ANNOTATION: &str = "metastore.io/user";
 /// Annotation on a Secret: the Secret of cert-manager from which its certificate is copied.
 pub const COPIED_FROM_ANNOTATION: &str = "metastore.io/copied-from";
+/// Annotation on a user's Secret: a hash of the random password that the operator has put into it.
+pub const GENERATED_PASSWORD_ANNOTATION: &str = "metastore.io/generated-password";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
 /// Annotation on a backup: `"true"` deletes the stored snapshot, and then the backup object. This

@@ -110,14 +110,21 @@ async fn adoption_waits_for_the_password() {
 
 #[tokio::test]
 async fn a_recovery_replaces_a_lost_password_only_if_this_cluster_had_generated_it() {
-    for (is_chosen, is_renamed) in [(false, false), (true, false), (false, true)] {
+    for case in ["generated", "chosen", "edited", "renamed"] {
         let mut fixture = Fixture::new().await;
-        if is_chosen {
+        if case == "chosen" {
             fixture.choose_password("orders", "chosen");
         }
         fixture.sync().await;
+        if case == "edited" {
+            fixture.edit_object(SECRET, |secret| {
+                secret["data"]["password"] = json!(k8s_openapi::ByteString(b"edited".to_vec()));
+                secret["metadata"]["resourceVersion"] = json!("2");
+            });
+            fixture.sync().await;
+        }
         let old = fixture.password();
-        if is_renamed {
+        if case == "renamed" {
             let mut client = AuthClient::new(fixture.client.channel.clone());
             let [role, name] = ["secure", "original"]
                 .map(|it| format!("metastore-operator-generated/n/{it}/orders"));
@@ -134,7 +141,7 @@ async fn a_recovery_replaces_a_lost_password_only_if_this_cluster_had_generated_
         fixture.add_user("orders", json!({}));
         fixture.sync().await;
 
-        if is_chosen || is_renamed {
+        if case != "generated" {
             assert_eq!(fixture.ready_condition(), "False PasswordRequired");
             assert!(fixture.log_in(&old).await.is_some());
             continue;
