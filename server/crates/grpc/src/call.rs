@@ -1,12 +1,12 @@
 //! Reads the messages of a call, and responds to it.
 //!
-//! tonic does the framing, compression, size limits and status encoding. This module only replaces
-//! tonic's errors with those of grpc-go, which etcd's clients expect.
+//! tonic does the framing, size limits and status encoding. This module only replaces tonic's
+//! errors with those of grpc-go, which etcd's clients expect.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 use futures::{Stream, StreamExt, stream};
 use http::{HeaderValue, Response, header};
 use http_body::Frame;
@@ -16,10 +16,7 @@ use metastore_proto::rpc;
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codec::{
-    BufferSettings, CompressionEncoding, DecodeBuf, Decoder, EncodeBody, EncodeBuf, Encoder,
-    Streaming,
-};
+use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBody, Streaming};
 
 use crate::body::{BoxError, RequestBody, ResponseBody};
 use crate::frame::PREFIX_BYTES;
@@ -65,7 +62,7 @@ pub fn with_body<B>(body: B) -> Response<B> {
     response
 }
 
-/// A codec for messages that stay encoded.
+/// A decoder for messages that stay encoded.
 pub(crate) struct Encoded;
 
 impl Decoder for Encoded {
@@ -78,16 +75,6 @@ impl Decoder for Encoded {
 
     fn buffer_settings(&self) -> BufferSettings {
         *BUFFER_SETTINGS
-    }
-}
-
-impl Encoder for Encoded {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put_slice(&message);
-        Ok(())
     }
 }
 
@@ -105,15 +92,6 @@ impl Requests {
     {
         Self {
             messages: Streaming::new_request(Encoded, body, None, Some(bytes_max)),
-            bytes_max,
-        }
-    }
-
-    pub(crate) fn gzip(body: RequestBody, bytes_max: usize) -> Self {
-        let encoding = Some(CompressionEncoding::Gzip);
-        let messages = Streaming::new_request(Encoded, body, encoding, Some(bytes_max));
-        Self {
-            messages,
             bytes_max,
         }
     }
@@ -232,14 +210,6 @@ fn as_in_grpc_go(status: Status, bytes_max: usize) -> Status {
         ))
     } else if text.contains("Unexpected EOF") {
         Status::unknown("unexpected EOF")
-    } else if text.contains("decompressing: size limit") {
-        Status::resource_exhausted(format!(
-            "grpc: received message after decompression larger than max {bytes_max}"
-        ))
-    } else if text.contains("invalid gzip header") {
-        Status::internal("grpc: failed to decompress the message: gzip: invalid header")
-    } else if text.contains("Error decompressing") {
-        Status::internal("grpc: failed to read decompressed data")
     } else {
         status
     }
@@ -275,21 +245,11 @@ pub fn decode<Req: Message + Default>(message: &Bytes) -> Result<Req, Status> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use http_body_util::Full;
     use metastore_proto::etcdserverpb::PutRequest;
     use tonic::Code;
 
     use super::*;
-
-    fn gzip(bytes: &[u8]) -> Vec<u8> {
-        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        encoder
-            .write_all(bytes)
-            .and_then(|()| encoder.finish())
-            .expect("a Vec accepts writes")
-    }
 
     /// Also notices when an upgrade of tonic changes its texts.
     #[tokio::test]
@@ -299,45 +259,24 @@ mod tests {
         };
         let too_large = "grpc: received message larger than max (101 vs. 100)";
         let not_negotiated = "grpc: compressed flag set with identity or empty encoding";
-        let bomb = "grpc: received message after decompression larger than max 100";
-        let not_gzip = "grpc: failed to decompress the message: gzip: invalid header";
         let bad_flag = "grpc: received unexpected payload format 7";
 
-        for (is_gzip, body, expected) in [
-            (false, frame(0, &[0; 100]), Ok(100)),
+        for (body, expected) in [
+            (frame(0, &[0; 100]), Ok(100)),
             (
-                false,
                 frame(0, &[0; 101]),
                 Err((Code::ResourceExhausted, too_large)),
             ),
-            (false, frame(1, b""), Err((Code::Internal, not_negotiated))),
-            (false, frame(7, b""), Err((Code::Internal, bad_flag))),
-            (false, Vec::new(), Err((Code::Unknown, "EOF"))),
+            (frame(1, b""), Err((Code::Internal, not_negotiated))),
+            (frame(7, b""), Err((Code::Internal, bad_flag))),
+            (Vec::new(), Err((Code::Unknown, "EOF"))),
             (
-                false,
                 frame(0, b"ab")[..6].to_vec(),
                 Err((Code::Unknown, "unexpected EOF")),
             ),
-            (true, frame(0, b"plain"), Ok(5)),
-            (true, frame(1, &gzip(&[0; 100])), Ok(100)),
-            (
-                true,
-                frame(1, &gzip(&[0; 101])),
-                Err((Code::ResourceExhausted, bomb)),
-            ),
-            (
-                true,
-                frame(1, b"this is not gzip"),
-                Err((Code::Internal, not_gzip)),
-            ),
         ] {
-            let body = RequestBody::Local(Body::new(Full::new(Bytes::from(body))));
-            let read = if is_gzip {
-                Requests::gzip
-            } else {
-                Requests::new::<RequestBody>
-            };
-            let result = read(body, 100).single().await;
+            let body = Full::new(Bytes::from(body));
+            let result = Requests::new(body, 100).single().await;
             let actual = result.as_ref().map(Bytes::len);
             assert_eq!(
                 actual.map_err(|status| (status.code(), status.message())),

@@ -3,22 +3,26 @@
 //! Transparent to the services: requests are decompressed and responses compressed here. As in
 //! grpc-go, responses use the request's encoding.
 
-mod bounded;
+mod reader;
+mod request;
+mod response;
 
 use http::{HeaderName, HeaderValue, Request, Response};
+use http_body_util::StreamBody;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codec::{CompressionEncoding, EncodeBody};
 
-use self::bounded::BoundedGzip;
+use self::request::decompress;
+use self::response::compress;
 use crate::body::{RequestBody, ResponseBody};
-use crate::call::{self, Encoded, Requests};
-use crate::in_process::Responses;
-use crate::rpc;
+use crate::{call, rpc};
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GZIP: HeaderValue = HeaderValue::from_static("gzip");
+/// The largest watch response that is compressed. Only a single large revision exceeds it, and that
+/// can be larger than the memory.
+const WATCH_MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Whether the request declares a `grpc-encoding` other than `identity`.
 pub fn is_compressed<B>(request: &Request<B>) -> bool {
@@ -46,12 +50,14 @@ where
         )));
     }
 
-    let is_watch = request.uri().path() == rpc::WATCH.path();
+    let compressed_bytes_max = if request.uri().path() == rpc::WATCH.path() {
+        WATCH_MESSAGE_BYTES_MAX
+    } else {
+        usize::MAX
+    };
     let request = request.map(|body| {
-        let messages = Requests::gzip(body, bytes_max);
-        RequestBody::Local(Body::new(EncodeBody::new_client(
-            Encoded, messages, None, None,
-        )))
+        let frames = decompress(body, bytes_max);
+        RequestBody::Local(Body::new(StreamBody::new(frames)))
     });
     let response = handler(request).await;
     // A trailers-only response has nothing to compress.
@@ -61,11 +67,6 @@ where
 
     let (mut head, body) = response.into_parts();
     head.headers.insert(ENCODING, GZIP);
-    if is_watch {
-        return Response::from_parts(head, ResponseBody::streaming(BoundedGzip::new(body)));
-    }
-    let messages = Responses::new(Response::new(body));
-    let gzip = Some(CompressionEncoding::Gzip);
-    let body = EncodeBody::new_server(Encoded, messages, gzip, Default::default(), None);
+    let body = StreamBody::new(compress(body, compressed_bytes_max));
     Response::from_parts(head, ResponseBody::streaming(body))
 }

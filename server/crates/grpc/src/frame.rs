@@ -6,6 +6,8 @@ use prost::Message;
 
 /// The size of the prefix.
 pub const PREFIX_BYTES: usize = 5;
+/// Copying a message of up to this size is cheaper than sending its prefix separately.
+const COPIED_BYTES_MAX: usize = 64 << 10;
 
 /// Appends the prefix of an uncompressed message to `buffer`.
 pub fn put_prefix(length: usize, buffer: &mut BytesMut) {
@@ -29,4 +31,14 @@ pub fn framed(message: &[u8]) -> Bytes {
     put_prefix(message.len(), &mut bytes);
     bytes.put_slice(message);
     bytes.freeze()
+}
+
+/// Frames an encoded message, and copies it only if it is small.
+pub fn chunks(message: Bytes) -> impl Iterator<Item = Bytes> {
+    if message.len() <= COPIED_BYTES_MAX {
+        return std::iter::once(framed(&message)).chain(None);
+    }
+    let mut prefix = BytesMut::with_capacity(PREFIX_BYTES);
+    put_prefix(message.len(), &mut prefix);
+    std::iter::once(prefix.freeze()).chain(Some(message))
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, header};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, StreamBody};
 use metastore_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use prost::Message;
 use tonic::body::Body;
@@ -19,6 +19,7 @@ use tonic::{Code, Status, Streaming};
 use crate::body::{RequestBody, ResponseBody};
 use crate::call::Encoded;
 use crate::memory::Reservation;
+use crate::offload::Pacer;
 use crate::{frame, rpc};
 
 /// The headers with a client's credentials.
@@ -112,8 +113,21 @@ impl<S: LocalService> InProcessClient<S> {
             header::CONTENT_TYPE,
             HeaderValue::from_static("application/grpc"),
         );
-        Responses::new(self.services.handle(request).await)
+        Responses::new(self.services.handle(request).await.map(paced))
     }
+}
+
+/// Lets other tasks run while a large response is read. Without a socket, nothing else would
+/// interrupt the reader.
+fn paced(mut body: ResponseBody) -> ResponseBody {
+    ResponseBody::streaming(StreamBody::new(async_stream::try_stream! {
+        let mut pacer = Pacer::default();
+        while let Some(frame) = body.frame().await.transpose()? {
+            let bytes = frame.data_ref().map_or(0, Bytes::len);
+            yield frame;
+            pacer.step(bytes).await;
+        }
+    }))
 }
 
 /// A request body of one message.
@@ -192,5 +206,40 @@ pub fn streamed(frames: impl Stream<Item = Bytes> + Send + 'static) -> Body {
     let frames = futures::StreamExt::map(frames, |frame| {
         Ok::<_, Status>(http_body::Frame::data(frame))
     });
-    Body::new(http_body_util::StreamBody::new(frames).boxed_unsync())
+    Body::new(StreamBody::new(frames).boxed_unsync())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::call;
+    use crate::offload::tests::count_turns;
+
+    const BYTES: usize = 4 << 20;
+
+    #[derive(Clone)]
+    struct LargeResponses;
+
+    impl LocalService for LargeResponses {
+        fn handle(&self, _: Request<RequestBody>) -> BoxFuture<'static, Response<ResponseBody>> {
+            let message = frame::framed(&vec![0; BYTES]);
+            let chunks: Vec<_> = message
+                .chunks(64 << 10)
+                .map(Bytes::copy_from_slice)
+                .collect();
+            let body = ResponseBody::from_chunks(chunks.into_iter());
+            std::future::ready(call::with_body(body)).boxed()
+        }
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_while_a_large_response_is_read() {
+        let client = InProcessClient::new(LargeResponses, HeaderMap::new(), Extensions::new());
+        let mut responses = client.call(rpc::RANGE.path(), one_message(&())).await;
+        let (message, turns) = count_turns(responses.single_message()).await;
+        assert_eq!(message.unwrap().len(), BYTES);
+        assert!(turns >= 10, "{turns}");
+    }
 }

@@ -23,6 +23,7 @@ mod http2;
 pub mod http_response;
 pub mod in_process;
 pub mod memory;
+pub mod offload;
 pub mod precheck;
 pub mod profiles;
 mod protocol;

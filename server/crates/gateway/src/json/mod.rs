@@ -25,7 +25,7 @@ use http::{header, request};
 use http_body_util::{BodyExt, Full, StreamBody};
 use metastore_grpc::frame::framed;
 use metastore_grpc::in_process::{InProcessClient, LocalService, Responses, streamed};
-use metastore_grpc::{CallType, RequestBody, ResponseBody, call, http_response};
+use metastore_grpc::{CallType, RequestBody, ResponseBody, call, http_response, offload};
 use metastore_proto::error_text::EtcdError;
 use percent_encoding::percent_decode_str;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -154,9 +154,13 @@ impl<S: LocalService> Gateway<S> {
             return Ok(stream_lines(route, responses, None, permit).await);
         }
 
-        let mut json = String::new();
         let output = responses.single_message().await?;
-        transcode::protobuf_to_json(output, &route.output, &mut json).map_err(internal_error)?;
+        let json = offload::run(output.len(), move || {
+            // The client's extensions hold the reservation for the response.
+            let _client = client;
+            to_json(route, output)
+        });
+        let json = json.await?;
         let mut response = json_response(StatusCode::OK, json);
         add_call_metadata(response.headers_mut());
         Ok(response)
@@ -179,7 +183,7 @@ impl<S: LocalService> Gateway<S> {
     /// Reads the single request message of a call. An empty body is an empty message.
     async fn read_message(
         &self,
-        route: &Route,
+        route: &'static Route,
         parts: &request::Parts,
         mut body: RequestBody,
     ) -> Result<Vec<u8>, Status> {
@@ -190,7 +194,7 @@ impl<S: LocalService> Gateway<S> {
             return Err(self.too_large(length));
         }
 
-        let next_message = |buffer: &mut JsonReader| {
+        let next_message = move |buffer: &mut JsonReader| {
             let message = buffer.next_message(&route.input);
             message.map_err(|error| match error {
                 JsonError::NoMemory => EtcdError::RequestTooManyRequests.into(),
@@ -216,13 +220,16 @@ impl<S: LocalService> Gateway<S> {
         }
 
         // Anything after the first value is ignored, as in etcd.
-        if let Some(message) = next_message(&mut buffer)? {
-            return Ok(message);
-        }
-        buffer
-            .check_end()
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        Ok(Vec::new())
+        let message = offload::run(buffer.len(), move || {
+            if let Some(message) = next_message(&mut buffer)? {
+                return Ok(message);
+            }
+            buffer
+                .check_end()
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+            Ok(Vec::new())
+        });
+        message.await
     }
 
     /// Returns the request messages of a streaming call, and a receiver for a decoding error.
@@ -279,10 +286,6 @@ fn decode_error_status(error: &JsonError) -> Status {
         JsonError::NoMemory => EtcdError::RequestTooManyRequests.into(),
         _ => Status::invalid_argument(format!("Failed to decode request: {error}")),
     }
-}
-
-fn internal_error(error: prost::DecodeError) -> Status {
-    Status::internal(error.to_string())
 }
 
 fn find_route(parts: &request::Parts) -> Result<&'static Route, Status> {
@@ -419,9 +422,15 @@ fn error_line(status: &Status) -> Bytes {
     format!("{{\"error\":{json}}}\n").into()
 }
 
-fn result_line(route: &Route, message: Bytes) -> Result<Bytes, Status> {
+fn to_json(route: &Route, message: Bytes) -> Result<String, Status> {
     let mut json = String::new();
-    transcode::protobuf_to_json(message, &route.output, &mut json).map_err(internal_error)?;
+    transcode::protobuf_to_json(message, &route.output, &mut json)
+        .map_err(|error| Status::internal(error.to_string()))?;
+    Ok(json)
+}
+
+fn result_line(route: &Route, message: Bytes) -> Result<Bytes, Status> {
+    let json = to_json(route, message)?;
     Ok(format!("{{\"result\":{}}}\n", transcode::escape_for_html(&json)).into())
 }
 
@@ -456,7 +465,18 @@ async fn stream_lines(
                 Some(status) = &mut decode_error, if !decode_error.is_terminated() => Some(Err(status)),
                 result = responses.next() => result,
             };
-            match result.map(|result| result.and_then(|message| result_line(route, message))) {
+            let line = match result {
+                Some(Ok(message)) => {
+                    // The call holds the reservation for the message.
+                    let bytes = message.len();
+                    let convert = move || (result_line(route, message), responses);
+                    let line;
+                    (line, responses) = offload::run(bytes, convert).await;
+                    Some(line)
+                }
+                other => other,
+            };
+            match line {
                 Some(Ok(line)) => yield Ok(line),
                 Some(Err(status)) => {
                     yield Err(status);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body_util::StreamBody;
 use metastore_grpc::in_process::{LocalService, Responses};
-use metastore_grpc::{ResponseBody, rpc};
+use metastore_grpc::{ResponseBody, offload, rpc};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{RangeRequest, WatchResponse};
 use metastore_proto::mvccpb::event::EventType;
@@ -37,18 +37,21 @@ pub(super) struct Watch {
 impl Watch {
     /// Returns the next response, or `None` at the end of the stream.
     pub(super) async fn next_response(&mut self) -> Result<Option<WatchResponse>, Problem> {
-        let Some(message) = self.responses.next_message().await else {
-            return Ok(None);
-        };
-        let response = WatchResponse::decode(message?)?;
-        if response.compact_revision != 0 {
-            return Err(Status::from(EtcdError::Compacted).into());
-        }
-        if response.canceled {
-            return Err(cancel_status(response.cancel_reason).into());
-        }
-        Ok(Some(response))
+        let message = self.responses.next_message().await.transpose()?;
+        message.map(decode_response).transpose()
     }
+}
+
+/// Decodes a watch response. Fails if it ends the watch.
+fn decode_response(message: Bytes) -> Result<WatchResponse, Problem> {
+    let response = WatchResponse::decode(message)?;
+    if response.compact_revision != 0 {
+        return Err(Status::from(EtcdError::Compacted).into());
+    }
+    if response.canceled {
+        return Err(cancel_status(response.cancel_reason).into());
+    }
+    Ok(response)
 }
 
 /// Converts the cancel reason of a watch to a status. If the reason ends with one of etcd's errors,
@@ -113,16 +116,21 @@ impl<S: LocalService> RequestContext<S> {
             yield ready;
             loop {
                 yield Bytes::from_static(COMMENT);
-                match tokio::time::timeout(HEARTBEAT_INTERVAL, watch.next_response()).await {
-                    Err(_) => {}
-                    Ok(Ok(Some(response))) => match encode_events(&response) {
-                        Ok(changes) => yield changes,
-                        Err(_) => return,
-                    },
-                    // End the stream. If the error persists, the client gets it as an HTTP status
-                    // when it reconnects.
-                    Ok(Ok(None) | Err(_)) => return,
-                }
+                let next = watch.responses.next_message();
+                let Ok(next) = tokio::time::timeout(HEARTBEAT_INTERVAL, next).await else {
+                    continue;
+                };
+                // An error ends the stream. If it persists, the client gets it as an HTTP status
+                // when it reconnects.
+                let Some(Ok(message)) = next else { return };
+
+                // The watch holds the reservation for the message.
+                let bytes = message.len();
+                let convert = move || (encode_events(message), watch);
+                let changes;
+                (changes, watch) = offload::run(bytes, convert).await;
+                let Ok(changes) = changes else { return };
+                yield changes;
             }
         };
         let chunks = futures::StreamExt::map(chunks, |chunk| {
@@ -169,7 +177,8 @@ impl<S: LocalService> RequestContext<S> {
 
 /// Encodes a watch response as server-sent events. Only the last event of a revision has an ID, so
 /// a client that disconnects mid-revision gets all events of that revision again.
-fn encode_events(response: &WatchResponse) -> Result<Bytes, Problem> {
+fn encode_events(message: Bytes) -> Result<Bytes, Problem> {
+    let response = decode_response(message)?;
     let mut pairs = Vec::with_capacity(response.events.len());
     for event in &response.events {
         let pair = event.kv.as_ref().map(|pair| pair.decode()).transpose()?;

@@ -80,17 +80,20 @@ impl<S: LocalService> RequestContext<S> {
         if lease.ttl < 0 {
             return Err(lease_not_found());
         }
-        let keys: Vec<String> = lease
-            .keys
-            .iter()
-            .map(|key| key_encoding::encode(key))
-            .collect();
-        ok(&json!({
-            "id": id.to_string(),
-            "ttl": lease.ttl,
-            "granted_ttl": lease.granted_ttl,
-            "keys": keys,
-        }))
+        self.convert(lease.encoded_len(), move || {
+            let keys: Vec<String> = lease
+                .keys
+                .iter()
+                .map(|key| key_encoding::encode(key))
+                .collect();
+            ok(&json!({
+                "id": id.to_string(),
+                "ttl": lease.ttl,
+                "granted_ttl": lease.granted_ttl,
+                "keys": keys,
+            }))
+        })
+        .await
     }
 
     async fn keep_alive(&self, id: i64) -> HandlerResult {

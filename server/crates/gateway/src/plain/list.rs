@@ -7,8 +7,11 @@ use http::{HeaderValue, Method, StatusCode, header};
 use metastore_grpc::in_process::LocalService;
 use metastore_grpc::rpc;
 use metastore_proto::KeyValue;
-use metastore_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest};
+use metastore_proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse,
+};
 use metastore_revision_model::{key_encoding, prefix_range};
+use prost::Message;
 use serde_json::{Map, Value, json};
 
 use super::conditions::Conditions;
@@ -78,54 +81,10 @@ impl<S: LocalService> RequestContext<S> {
         };
 
         let response = self.range(&request).await?;
-        let store_revision = response.header.map_or(0, |header| header.revision);
-        // All pages are read at the revision of the first one.
-        let revision = if request.revision > 0 {
-            request.revision
-        } else {
-            store_revision
-        };
-
-        let pairs: Vec<KeyValue> = response
-            .kvs
-            .iter()
-            .map(|pair| pair.decode())
-            .collect::<Result<_, _>>()?;
-        let item_count = i64::try_from(pairs.len()).unwrap_or(i64::MAX);
-
-        let mut page = Map::new();
-        page.insert("revision".into(), revision.into());
-        page.insert("remaining".into(), (response.count - item_count).into());
-        page.insert(
-            "items".into(),
-            pairs.iter().map(|kv| kv_to_json(kv, with_values)).collect(),
-        );
-
-        let next = if response.more
-            && let Some(last) = pairs.last()
-        {
-            let mut url = next_page_url(prefix, &last.key, revision, limit, with_values);
-            if serializable {
-                url.push_str("&serializable=true");
-            }
-            Some(url)
-        } else {
-            None
-        };
-        if let Some(next) = &next {
-            page.insert("next".into(), next.clone().into());
-        }
-
-        let mut response = super::json(StatusCode::OK, Value::Object(page).to_string().into());
-        let headers = response.headers_mut();
-        set_revision(headers, store_revision);
-        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-        if let Some(next) = next
-            && let Ok(link) = HeaderValue::from_str(&format!("<{next}>; rel=\"next\""))
-        {
-            headers.insert(header::LINK, link);
-        }
-        Ok(response)
+        let bytes = response.encoded_len();
+        let prefix = prefix.to_vec();
+        self.convert(bytes, move || page(&prefix, &request, &response))
+            .await
     }
 
     async fn delete_prefix(&self) -> HandlerResult {
@@ -155,6 +114,59 @@ impl<S: LocalService> RequestContext<S> {
         set_revision(response.headers_mut(), revision);
         Ok(response)
     }
+}
+
+/// Converts the response to a list request.
+fn page(prefix: &[u8], request: &RangeRequest, response: &RangeResponse) -> HandlerResult {
+    let with_values = !request.keys_only;
+    let store_revision = response.header.map_or(0, |header| header.revision);
+    // All pages are read at the revision of the first one.
+    let revision = if request.revision > 0 {
+        request.revision
+    } else {
+        store_revision
+    };
+
+    let pairs: Vec<KeyValue> = response
+        .kvs
+        .iter()
+        .map(|pair| pair.decode())
+        .collect::<Result<_, _>>()?;
+    let item_count = i64::try_from(pairs.len()).unwrap_or(i64::MAX);
+
+    let mut page = Map::new();
+    page.insert("revision".into(), revision.into());
+    page.insert("remaining".into(), (response.count - item_count).into());
+    page.insert(
+        "items".into(),
+        pairs.iter().map(|kv| kv_to_json(kv, with_values)).collect(),
+    );
+
+    let next = if response.more
+        && let Some(last) = pairs.last()
+    {
+        let mut url = next_page_url(prefix, &last.key, revision, request.limit, with_values);
+        if request.serializable {
+            url.push_str("&serializable=true");
+        }
+        Some(url)
+    } else {
+        None
+    };
+    if let Some(next) = &next {
+        page.insert("next".into(), next.clone().into());
+    }
+
+    let mut response = super::json(StatusCode::OK, Value::Object(page).to_string().into());
+    let headers = response.headers_mut();
+    set_revision(headers, store_revision);
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    if let Some(next) = next
+        && let Ok(link) = HeaderValue::from_str(&format!("<{next}>; rel=\"next\""))
+    {
+        headers.insert(header::LINK, link);
+    }
+    Ok(response)
 }
 
 fn next_page_url(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: bool) -> String {

@@ -24,7 +24,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http::{header, request};
 use http_body_util::BodyExt;
 use metastore_grpc::in_process::{InProcessClient, LocalService};
-use metastore_grpc::{RequestBody, ResponseBody, http_response, rpc};
+use metastore_grpc::{RequestBody, ResponseBody, http_response, offload, rpc};
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use metastore_revision_model::key_encoding;
 
@@ -212,6 +212,21 @@ impl<S: LocalService> RequestContext<S> {
 
     async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Problem> {
         Ok(self.client.unary(rpc::RANGE.path(), request).await?)
+    }
+
+    /// Converts an RPC's response of this size, without stalling other clients.
+    async fn convert(
+        &self,
+        bytes: usize,
+        convert: impl FnOnce() -> HandlerResult + Send + 'static,
+    ) -> HandlerResult {
+        // The extensions hold the reservation for the response.
+        let extensions = self.parts.extensions.clone();
+        let response = offload::run(bytes, move || {
+            let _extensions = extensions;
+            convert()
+        });
+        response.await
     }
 
     /// Reads a body of at most `--max-request-bytes`.

@@ -33,17 +33,14 @@ use bytes::Bytes;
 use clap::{Parser, Subcommand};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http_body::Frame;
-use http_body_util::StreamBody;
-use metastore_client::{Cluster, DialOptions, forwarded_headers, trailers};
+use metastore_client::{Cluster, DialOptions, forwarded_headers};
 use metastore_grpc::connection::{ClientEndpoint, ConnectionContext, ConnectionOptions, serve};
-use metastore_grpc::frame::framed;
 use metastore_grpc::memory::Reservation;
 use metastore_grpc::precheck::{is_grpc, rejection};
 use metastore_grpc::read_ahead::read_ahead;
 use metastore_grpc::{
     CallType, ConnectionService, RequestBody, ResponseBody, Rpc, Traffic, call, compression,
-    counters, profiles, rpc,
+    counters, frame, profiles, rpc,
 };
 use metastore_network::endpoint::usable_endpoints;
 use metastore_network::sockets::{ACCEPT_RETRY_INTERVAL, Address, BoundSocket, Socket};
@@ -549,11 +546,7 @@ impl Proxy {
 }
 
 fn unary_response(message: Bytes) -> Response<Body> {
-    let frames = [
-        Ok(Frame::data(framed(&message))),
-        trailers(&Status::ok("")).map(Frame::trailers),
-    ];
-    call::with_body(Body::new(StreamBody::new(futures::stream::iter(frames))))
+    call::with_body(Body::new(ResponseBody::from_chunks(frame::chunks(message))))
 }
 
 impl ConnectionService for Proxy {

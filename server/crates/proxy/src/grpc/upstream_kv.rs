@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderMap;
 use metastore_client::Cluster;
-use metastore_grpc::rpc;
+use metastore_grpc::{offload, rpc};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message;
@@ -70,9 +70,7 @@ impl UpstreamKv {
         }
         self.namespace.prefix_range(&mut request)?;
         let response = self.monotonic_range(headers, encode(&request)).await?;
-        let mut response: RangeResponse = decode(response)?;
-        self.namespace.strip_range(&mut response);
-        Ok(encode(&response))
+        self.strip(response, Namespace::strip_range).await
     }
 
     /// Forwards a write, applying the namespace with `add_prefix` and `strip_prefix`. `message` is
@@ -81,7 +79,7 @@ impl UpstreamKv {
     /// # Errors
     /// The cluster's status, or `Unavailable` if the cluster is unreachable. Do not retry: the
     /// write may have been applied.
-    pub async fn write<Request: Message, Response: Message + Default>(
+    pub async fn write<Request: Message, Response: Message + Default + 'static>(
         &self,
         path: &str,
         headers: &HeaderMap,
@@ -95,9 +93,22 @@ impl UpstreamKv {
         }
         add_prefix(&self.namespace, &mut request)?;
         let response = self.upstream.unary(path, headers, encode(&request)).await?;
-        let mut response: Response = decode(response)?;
-        strip_prefix(&self.namespace, &mut response);
-        Ok(encode(&response))
+        self.strip(response, strip_prefix).await
+    }
+
+    /// Removes the namespace from an encoded response.
+    async fn strip<Response: Message + Default + 'static>(
+        &self,
+        response: Bytes,
+        strip_prefix: fn(&Namespace, &mut Response),
+    ) -> Result<Bytes, Status> {
+        let namespace = self.namespace.clone();
+        let stripped = offload::run(response.len(), move || {
+            let mut response: Response = decode(response)?;
+            strip_prefix(&namespace, &mut response);
+            Ok(encode(&response))
+        });
+        stripped.await
     }
 
     /// Reads a range. If reads must be monotonic, retries while the response's revision is below
@@ -110,8 +121,10 @@ impl UpstreamKv {
         let min_revision = highest.load(Ordering::Acquire);
         for _ in 0..ATTEMPTS_PER_ENDPOINT * self.upstream.endpoint_count() + 1 {
             let response = self.upstream.unary(path, headers, message.clone()).await?;
-            let decoded: RangeResponse = decode(response.clone())?;
-            let revision = decoded.header.map_or(0, |header| header.revision);
+            let encoded = response.clone();
+            let header = move || decode(encoded).map(|decoded: RangeResponse| decoded.header);
+            let header = offload::run(response.len(), header).await?;
+            let revision = header.map_or(0, |header| header.revision);
             if revision >= min_revision {
                 highest.fetch_max(revision, Ordering::AcqRel);
                 return Ok(response);
