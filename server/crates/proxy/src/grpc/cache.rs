@@ -10,6 +10,8 @@ use bytes::Bytes;
 use metastore_revision_model::{KeyRange, RangeEnd};
 use parking_lot::Mutex;
 
+use super::overlap_index::OverlapIndex;
+
 /// Maximum entries, as in etcd.
 const ENTRIES_MAX: usize = 2048;
 /// Maximum total size, so that large lists cannot exhaust memory.
@@ -50,7 +52,9 @@ struct State {
     entries: HashMap<Bytes, Entry>,
     /// The keys of `entries`, in order of last use.
     lru: BTreeMap<u64, Bytes>,
-    /// A counter that provides LRU timestamps and IDs for in-flight reads.
+    /// The keys of the `entries` for the current revision, by their ranges.
+    current: OverlapIndex<Bytes>,
+    /// A counter that provides LRU timestamps, and IDs for entries and in-flight reads.
     clock: u64,
     bytes: usize,
     compact_revision: i64,
@@ -59,6 +63,7 @@ struct State {
 }
 
 struct Entry {
+    id: u64,
     cache_key: CacheKey,
     response: Bytes,
     used_at: u64,
@@ -69,7 +74,9 @@ impl Entry {
         let CacheKey { encoded, range, .. } = &self.cache_key;
         let end_bytes = match &range.end {
             RangeEnd::Before(end) => end.len(),
-            RangeEnd::Single | RangeEnd::Open => 0,
+            // The index holds the key's successor.
+            RangeEnd::Single => range.start.len(),
+            RangeEnd::Open => 0,
         };
         encoded.len() + range.start.len() + end_bytes + self.response.len()
     }
@@ -114,14 +121,7 @@ impl Cache {
         for (range, is_stale) in state.reads.values_mut() {
             *is_stale |= range.overlaps(changed);
         }
-        let evicted: Vec<Bytes> = state
-            .entries
-            .values()
-            .map(|entry| &entry.cache_key)
-            .filter(|cache_key| cache_key.revision == 0 && cache_key.range.overlaps(changed))
-            .map(|cache_key| cache_key.encoded.clone())
-            .collect();
-        for cache_key in evicted {
+        for cache_key in state.current.overlapping(changed) {
             state.remove(&cache_key);
         }
     }
@@ -178,7 +178,11 @@ impl State {
         let used_at = self.tick();
         self.lru.insert(used_at, cache_key.encoded.clone());
         let key = cache_key.encoded.clone();
+        if cache_key.revision == 0 {
+            self.current.insert(&cache_key.range, used_at, key.clone());
+        }
         let entry = Entry {
+            id: used_at,
             cache_key,
             response,
             used_at,
@@ -197,6 +201,7 @@ impl State {
     fn remove(&mut self, cache_key: &Bytes) {
         if let Some(entry) = self.entries.remove(cache_key) {
             self.lru.remove(&entry.used_at);
+            self.current.remove(&entry.cache_key.range, entry.id);
             self.bytes -= entry.bytes();
         }
     }

@@ -17,6 +17,7 @@ mod members;
 mod metrics;
 mod namespace;
 mod options;
+mod overlap_index;
 mod upstream_kv;
 mod watch;
 
