@@ -245,12 +245,13 @@ impl Consensus {
     /// Campaigns immediately if this member is the only voter. No other member could win, so
     /// waiting for the election timeout would only delay startup.
     pub async fn campaign_if_sole_voter(&self) {
-        let inner = &*self.inner;
-        let is_sole_voter = {
-            let membership = inner.leadership.membership();
-            membership.voter_ids().eq([inner.options.member_id.0])
-        };
-        if is_sole_voter {
+        // Ask the core, because right after the start, it has not published the membership yet.
+        let member = self.inner.options.member_id.0;
+        let is_sole_voter = self.inner.raft.with_raft_state(move |state| {
+            state.membership_state.effective().voter_ids().eq([member])
+        });
+        // Fails only when the core has stopped.
+        if is_sole_voter.await.unwrap_or(false) {
             self.campaign().await;
         }
     }

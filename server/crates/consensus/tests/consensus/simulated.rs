@@ -1208,3 +1208,28 @@ async fn a_busy_leader_batches_proposals_only_on_fast_links() {
         with_timeout("the writes", writes.join_all()).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_sole_voter_is_elected_as_soon_as_it_starts() {
+    let (mut cluster, _) = start_with_leader(default_options(), 1).await;
+    for member in 1..=3 {
+        cluster.stop_member(member, true).await;
+    }
+    let directory = cluster.directory.path().join("1");
+    std::fs::remove_dir_all(&directory).unwrap();
+    let log = super::cluster::open_log(&directory.join("log"), 1);
+    bootstrap_cluster(&log, MemberId(1), [MemberId(1)].into()).unwrap();
+    log.close();
+    drop(log);
+
+    let options = ConsensusOptions {
+        member_id: MemberId(1),
+        random_seed: Some(1),
+        ..default_options()
+    };
+    cluster.start_member(options).await;
+    let consensus = &cluster.members[&1];
+    consensus.campaign_if_sole_voter().await;
+    tokio::time::sleep(IMMEDIATE).await;
+    assert!(consensus.is_leader());
+}
