@@ -19,6 +19,7 @@
 //! [`StateMachine`]: state_machine::StateMachine
 
 mod apply;
+mod apply_backlog;
 mod backpressure;
 mod catch_up_limit;
 mod commit_stall;

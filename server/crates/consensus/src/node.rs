@@ -9,6 +9,7 @@ use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::apply::{AppliedWatermark, FatalReporter, RaftNode, StateMachineAdapter};
+use crate::apply_backlog::ApplyBacklog;
 use crate::counters::Counters;
 use crate::election::run_election_timer;
 use crate::entry_log::EntryLog;
@@ -348,6 +349,13 @@ impl Node {
             invariants,
             raft: self.raft.clone(),
             contact: contact.clone(),
+            backlog: ApplyBacklog {
+                leadership: self.leadership.clone(),
+                applied: self.applied.clone(),
+                log: self.log.clone(),
+                log_bytes_max: options.log_bytes_max,
+                storage_space: self.snapshot_inputs.storage_space.clone(),
+            },
             control: Arc::new(ControlService {
                 member: options.member_id.0,
                 counters: self.counters.clone(),

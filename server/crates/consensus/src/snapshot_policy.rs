@@ -21,14 +21,14 @@ pub(crate) struct SnapshotInputs {
     /// Whether to build a snapshot regardless of the number of entries since the last one.
     pub(crate) snapshot_requested: AtomicBool,
     /// What the member has last reported.
-    pub(crate) storage_space: Mutex<StorageSpace>,
+    pub(crate) storage_space: Arc<Mutex<StorageSpace>>,
 }
 
 impl Default for SnapshotInputs {
     fn default() -> Self {
         Self {
             snapshot_requested: AtomicBool::new(false),
-            storage_space: Mutex::new(StorageSpace::UNKNOWN),
+            storage_space: Arc::new(Mutex::new(StorageSpace::UNKNOWN)),
         }
     }
 }

@@ -18,13 +18,14 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::dialer::DialError;
-use super::frame::{Connection, FrameWriter, next_with_keepalive};
+use super::frame::{Connection, FrameWriter, next_with_keepalive, with_keepalive};
 use super::peers::PeerLink;
 use crate::apply::RaftNode;
+use crate::apply_backlog::ApplyBacklog;
 use crate::counters::PeerCounters;
 use crate::error::MessageError::{self, MissingVoteField};
 use crate::invariants::Invariants;
-use crate::leadership::{ContactTracker, Leadership};
+use crate::leadership::ContactTracker;
 use crate::raft_types::{
     Entry, Payload, TypeConfig, log_id, log_id_from_message, log_id_to_message, position,
     vote_from_message, vote_to_message,
@@ -42,11 +43,6 @@ const PACED_REQUESTS_MIN: usize = 32;
 const PACED_REQUESTS_PER_WAIT: u32 = 160;
 /// How many requests in flight one call of openraft's `stream_append` accepts.
 const STREAM_REQUESTS_MAX: usize = 64;
-/// A follower with this many committed entries to apply ignores the leader's commit index, which
-/// later requests repeat. It keeps storing and acknowledging entries, so a quorum that needs it
-/// continues, and its backlog grows on disk instead of in memory. The limit is above the backlog at
-/// which a member rejects its own clients' writes.
-const UNAPPLIED_ENTRIES_MAX: u64 = 10_000;
 
 /// The error message when replication to a member is aborted. See [`PeerLink::abort_replication`].
 const FOLLOWER_TOO_FAR_BEHIND: &str = "the follower is too far behind for the log's size limit";
@@ -478,7 +474,7 @@ pub(crate) async fn serve_appends(
     connection: Connection,
     raft: RaftNode,
     contact: Arc<ContactTracker>,
-    leadership: &Leadership,
+    backlog: &ApplyBacklog,
     invariants: &Invariants,
     recovery: &Arc<RecoveryGate>,
 ) {
@@ -501,6 +497,14 @@ pub(crate) async fn serve_appends(
                 return;
             }
         };
+
+        // To the leader, this looks like a slow disk. Heartbeats have another connection.
+        if !message.entries.is_empty() && !backlog.accepts_entries() {
+            tokio::select! {
+                () = with_keepalive(backlog.wait_for_space(), || send_keepalive(&responses)) => {}
+                _ = &mut writer_task => return,
+            }
+        }
 
         let session_number = message.session;
         let acknowledged = message.acknowledged;
@@ -529,7 +533,7 @@ pub(crate) async fn serve_appends(
         let entries = request.entries.iter().map(|entry| entry.log_id);
         let positions = request.prev_log_id.into_iter().chain(entries).map(position);
         invariants.check_leader(request.vote.leader_id.term, positions);
-        if leadership.unapplied_entries() >= UNAPPLIED_ENTRIES_MAX {
+        if !backlog.accepts_commits() {
             request.leader_commit = None;
         }
 

@@ -19,6 +19,7 @@ use super::rpc::{CallHandler, serve_calls};
 use super::snapshot::SnapshotService;
 use super::{InboundStream, Listener, Negotiation};
 use crate::apply::RaftNode;
+use crate::apply_backlog::ApplyBacklog;
 use crate::invariants::Invariants;
 use crate::leadership::ContactTracker;
 use crate::recovery::RecoveryGate;
@@ -37,6 +38,7 @@ pub(crate) struct PeerServer {
     pub(crate) recovery: Arc<RecoveryGate>,
     pub(crate) raft: RaftNode,
     pub(crate) contact: Arc<ContactTracker>,
+    pub(crate) backlog: ApplyBacklog,
     pub(crate) control: Arc<ControlService>,
     pub(crate) snapshots: SnapshotService,
     pub(crate) leader_loss: LeaderLossDetector,
@@ -242,12 +244,11 @@ impl PeerServer {
                 self.leader_loss.on_connect(sender);
                 let raft = self.raft.clone();
                 let contact = self.contact.clone();
-                let leadership = &self.control.leadership;
                 serve_appends(
                     connection,
                     raft,
                     contact,
-                    leadership,
+                    &self.backlog,
                     &self.invariants,
                     &self.recovery,
                 )

@@ -116,6 +116,54 @@ async fn a_follower_that_cannot_apply_keeps_its_quorum_alive() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_log_of_a_follower_that_cannot_apply_stops_growing() {
+    const LOG_BYTES_MAX: u64 = 256 << 10;
+    const ENTRY_BYTES: u64 = 8 << 10;
+    /// A member that is catching up may keep four times the usual limit.
+    const FITTING_ENTRIES: u64 = 4 * LOG_BYTES_MAX / ENTRY_BYTES;
+
+    for is_needed in [false, true] {
+        let options = ConsensusOptions {
+            log_bytes_max: LOG_BYTES_MAX,
+            ..default_options()
+        };
+        let (mut cluster, leader) = start_with_leader(options, 1).await;
+        let paused = leader % 3 + 1;
+        if is_needed {
+            cluster.stop_member(paused % 3 + 1, true).await;
+        }
+        cluster.apply_pauses[&paused].send_replace(true);
+        let consensus = cluster.members[&leader].clone();
+        let follower = &cluster.members[&paused];
+        let term = consensus.term();
+
+        let writer = consensus.clone();
+        let writes = tokio::spawn(async move {
+            for _ in 0..4 * FITTING_ENTRIES {
+                let command = vec![b'x'; ENTRY_BYTES as usize];
+                writer.propose(command.into()).await.unwrap();
+                sleep(Duration::from_millis(20)).await;
+            }
+        });
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(writes.is_finished(), !is_needed);
+        let stored = follower.log_state().last.unwrap().index.0 - follower.applied_index().0;
+        assert!(
+            (FITTING_ENTRIES / 2..2 * FITTING_ENTRIES).contains(&stored),
+            "{stored}"
+        );
+
+        cluster.apply_pauses[&paused].send_replace(false);
+        with_timeout("the writes", writes).await.unwrap();
+        wait_until("the follower has applied everything", || {
+            follower.applied_index() == consensus.applied_index()
+        })
+        .await;
+        assert_eq!(consensus.term(), term);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_returns_does_not_wait_for_the_leaders_backoff() {
     let (mut cluster, leader) = start_with_leader(default_options(), 1).await;
     let consensus = cluster.members[&leader].clone();
