@@ -64,7 +64,11 @@ impl KeptState<'_> {
         match self {
             Self::Leases => (keyspace.leases().len() * LEASE_BYTES, LEASE_SHARE),
             Self::Users => (auth.state().memory_bytes(), AUTH_SHARE),
-            Self::Tokens { user } => (auth.token_count() * (TOKEN_BYTES + user.len()), AUTH_SHARE),
+            Self::Tokens { user } => {
+                // Anybody can send a name of any length, but only a user gets a token.
+                let name_bytes = auth.state().user(user).map_or(0, |_| user.len());
+                (auth.token_count() * (TOKEN_BYTES + name_bytes), AUTH_SHARE)
+            }
             Self::Alarms => (keyspace.alarms().count() * ALARM_BYTES, ALARM_SHARE),
         }
     }

@@ -14,6 +14,7 @@ use metastore_tests::{Client, Member};
 use tonic::Status;
 
 use super::{assert_growth_is_below, assert_nothing_was_rejected, start_with_budget};
+use crate::access::{enable_authentication, log_in};
 use crate::process::{resident_bytes, with_test_timeout};
 use crate::support::{grant, revoke, wait_for_log};
 
@@ -169,6 +170,28 @@ async fn alarms_for_made_up_members_are_limited() {
             client.maintenance.alarm(request).await
         };
         assert!(count_until_rejected(&member, "alarms", 1000, activate).await > 100);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_login_with_a_huge_unknown_name_is_not_taken_for_a_lack_of_memory() {
+    with_test_timeout(async {
+        let member = start_with_budget(64).await;
+        let client = member.client();
+        enable_authentication(&client).await;
+        for _ in 0..40 {
+            log_in(&client, "root").await;
+        }
+
+        let login = pb::AuthenticateRequest {
+            name: "x".repeat(1_000_000),
+            password: "password".to_owned(),
+        };
+        let mut auth = AuthClient::new(client.channel.clone());
+        let status = auth.authenticate(login).await.unwrap_err();
+        assert_eq!(status.code(), tonic::Code::InvalidArgument, "{status}");
+        assert_nothing_was_rejected(&member);
     })
     .await;
 }
