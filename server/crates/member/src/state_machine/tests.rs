@@ -143,17 +143,34 @@ impl Member {
         revision
     }
 
-    /// Installs the snapshot of `leader`, as if received over the network.
-    fn install_from(&self, leader: &Self) {
+    /// Copies the snapshot of `leader`, as if received over the network.
+    fn receive_from(&self, leader: &Self) -> (std::path::PathBuf, AppliedState) {
         let sent = leader.machine.current_snapshot().expect("a snapshot");
         let incoming = self.machine.incoming_directory().unwrap();
         for file in fs::read_dir(&sent.directory).unwrap() {
             let file = file.unwrap();
             fs::copy(file.path(), incoming.join(file.file_name())).unwrap();
         }
-        self.machine
-            .install_snapshot(&incoming, sent.applied)
-            .unwrap();
+        (incoming, sent.applied)
+    }
+
+    fn install_from(&self, leader: &Self) {
+        let (incoming, applied) = self.receive_from(leader);
+        self.machine.install_snapshot(&incoming, applied).unwrap();
+    }
+
+    /// Applies a put whose request ID identifies this member's history.
+    fn begin_history(&self, request_id: u64) {
+        let command = Command {
+            origin_member: 2,
+            request_id,
+            request: Some(Request::Put(PutRequest {
+                key: Bytes::from_static(b"history"),
+                ..PutRequest::default()
+            })),
+            ..Command::default()
+        };
+        self.apply_command(&command).unwrap();
     }
 
     /// Asserts that the snapshot covers everything applied.
@@ -469,6 +486,42 @@ fn an_installed_snapshot_becomes_the_current_one() {
             assert_eq!(hash(&third), hash(&first));
             third.apply_puts(1);
         }
+    }
+}
+
+/// A member of the first release sends no marker in its handshake, so only its snapshot shows a fork.
+#[test]
+fn a_snapshot_of_another_history_is_rejected() {
+    for kind in ENGINES {
+        let leader = Member::new(kind);
+        leader.begin_history(7);
+        leader.apply_puts(10);
+        leader.machine.build_snapshot().unwrap();
+        let revision = |member: &Member| member.machine.keyspace().reader().revision();
+
+        let behind = Member::new(kind);
+        behind.begin_history(7);
+        let (incoming, applied) = behind.receive_from(&leader);
+        behind.machine.verify_snapshot(&incoming, &applied).unwrap();
+        behind.machine.install_snapshot(&incoming, applied).unwrap();
+        assert_eq!(revision(&behind), revision(&leader));
+
+        let forked = Member::new(kind);
+        forked.begin_history(8);
+        let (incoming, applied) = forked.receive_from(&leader);
+        let error = forked.machine.verify_snapshot(&incoming, &applied);
+        let error = error.unwrap_err().to_string();
+        assert!(error.contains("different commands in term 1"), "{error}");
+
+        // This member begins its own history between the verification and the installation.
+        let late = Member::new(kind);
+        let (incoming, applied) = late.receive_from(&leader);
+        late.machine.verify_snapshot(&incoming, &applied).unwrap();
+        late.begin_history(8);
+        let error = late.machine.install_snapshot(&incoming, applied);
+        let error = error.unwrap_err().to_string();
+        assert!(error.contains("different commands in term 1"), "{error}");
+        assert_eq!(revision(&late), 2);
     }
 }
 
