@@ -8,7 +8,7 @@ use metastore_tests::{Binary, Client, Member, MemberBuilder, scaled_timeout};
 use tonic::Status;
 
 use super::disk::SmallDisk;
-use crate::support::{compact, retry};
+use crate::support::{compact, delete, retry, start_watch, wait_for_log, wait_for_rejected_put};
 
 const VOLUME_BYTES: u64 = 1 << 30;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -103,4 +103,58 @@ async fn a_stalled_download_does_not_fill_a_small_volume() {
     })
     .await;
     writer.assert_disk_was_never_full();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_slow_watcher_does_not_keep_a_compaction_from_freeing_the_disk() {
+    const KEYS: u32 = 150;
+    /// Too little for puts.
+    const FREE_BYTES: u64 = 80 << 20;
+    let Some(mut writer) = Writer::start().await else {
+        return;
+    };
+    writer.overwrite(KEYS, KEYS).await.unwrap();
+    // Flush the store, so that its size no longer changes.
+    writer.member.terminate().await;
+    writer.member.restart().await;
+    let client = writer.member.client();
+
+    let create = pb::WatchCreateRequest {
+        key: "key".into(),
+        range_end: "kez".into(),
+        prev_kv: true,
+        fragment: true,
+        ..Default::default()
+    };
+    let mut watch = start_watch(&writer.member.client(), create).await;
+    let watcher = tokio::spawn(async move {
+        let mut events = 0;
+        while let Ok(Some(response)) = watch.message().await {
+            events += response.events.len();
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+        events
+    });
+
+    let disk = rustix::fs::statvfs(writer.disk.dir()).unwrap();
+    let filler = std::fs::File::create(writer.disk.dir().join("filler")).unwrap();
+    let bytes = disk.f_bavail * disk.f_frsize - FREE_BYTES;
+    rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+    wait_for_rejected_put(
+        &client,
+        "etcdserver: mvcc: database space exceeded",
+        TIMEOUT,
+    )
+    .await;
+
+    delete(&client, "key", "kez").await;
+    let (_, revision) = client.get("key").await.unwrap();
+    compact(&client, revision).await;
+    retry("the member accepts puts", TIMEOUT, || {
+        client.put("small", "1")
+    })
+    .await;
+    wait_for_log(&writer.member, &["still reading a compacted revision"]).await;
+    assert!((1..KEYS as usize).contains(&watcher.await.unwrap()));
 }

@@ -37,7 +37,8 @@ const AMPLE_FREE_BYTES: u64 = 4 << 30;
 /// A reserve that has to be written is synced after this many bytes, so that a sync of the Raft log
 /// never queues behind more.
 const FILL_CHUNK_BYTES: u64 = 4 << 20;
-/// How long puts are rejected for the sake of snapshot downloads, before those are ended instead.
+/// How long puts are rejected for the sake of snapshot downloads, or of watches that are reading a
+/// compacted revision, before those are ended instead.
 const DOWNLOAD_GRACE: Duration = Duration::from_secs(15);
 
 /// Returns the bytes that this process can still write, and the intended size of the reserve.
@@ -146,7 +147,8 @@ fn watch_disk(
     while !shortage.is_closed() {
         let Some((store_bytes, size)) = member.upgrade().map(|member| {
             let reader = member.keyspace.reader();
-            let has_downloads = member.end_downloads.receiver_count() > 0;
+            let has_downloads =
+                member.end_downloads.receiver_count() > 0 || has_compacted_pins(&member);
             // A store that cannot be read also ends its downloads.
             let size = has_downloads.then(|| reader.size().ok()).flatten();
             (reader.logical_bytes(), size)
@@ -171,8 +173,8 @@ fn watch_disk(
 }
 
 /// Maintains the reserve file. Makes this member reject puts while its own disk is nearly full,
-/// unless a quorum of voters still has enough disk space. Ends snapshot downloads that would
-/// otherwise fill the disk, or keep writers out for long.
+/// unless a quorum of voters still has enough disk space. Ends snapshot downloads and watches that
+/// would otherwise fill the disk, or keep writers out for long.
 pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
     let (sender, mut shortages) = watch::channel(None);
     let builder = thread::Builder::new().name("disk-reserve".to_owned());
@@ -184,6 +186,7 @@ pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
 
     let space = member.keyspace.space();
     let mut blamed_since = None;
+    let mut pinned_since = None;
     loop {
         let shortage = *shortages.borrow_and_update();
         let is_low = shortage.is_some();
@@ -200,11 +203,20 @@ pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
         let is_blamed = shortage.is_some_and(|shortage| shortage.is_due_to_downloads);
         blamed_since = is_blamed.then(|| blamed_since.unwrap_or_else(Instant::now));
         let is_overdue = |since: Instant| !quorum_lacks_space || since.elapsed() >= DOWNLOAD_GRACE;
-        if blamed_since.is_some_and(is_overdue) && member.end_downloads.send(()).is_ok() {
+        let must_end = blamed_since.is_some_and(is_overdue);
+        if must_end && member.end_downloads.send(()).is_ok() {
             tracing::warn!(
                 "ending the snapshot downloads, because the old data that they keep from being \
                  deleted is filling the disk; download faster, or enlarge the disk"
             );
+        }
+
+        // A pin also prolongs a shortage that it has not caused, because deleting a large prefix
+        // and compacting is the usual remedy.
+        let is_pinned = is_low && has_compacted_pins(&member);
+        pinned_since = is_pinned.then(|| pinned_since.unwrap_or_else(Instant::now));
+        if pinned_since.is_some_and(|since| must_end || since.elapsed() >= DOWNLOAD_GRACE) {
+            revoke_compacted_pins(&member);
         }
 
         // The peers' free space has to be polled.
@@ -213,6 +225,24 @@ pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
             () = tokio::time::sleep(POLL_INTERVAL_MAX), if is_low => {}
             Ok(()) = shortages.changed() => {}
         }
+    }
+}
+
+/// Whether watchers have yet to read a large revision that has been compacted. Like a download, its
+/// pinned view keeps old data from being deleted.
+fn has_compacted_pins(member: &Member) -> bool {
+    let oldest = member.keyspace.hub().oldest_pinned_revision();
+    oldest.is_some_and(|revision| revision <= member.keyspace.reader().compact_revision())
+}
+
+fn revoke_compacted_pins(member: &Member) {
+    let compact_revision = member.keyspace.reader().compact_revision();
+    if let streams @ 1.. = member.keyspace.hub().revoke_pins(compact_revision) {
+        tracing::warn!(
+            streams,
+            "closed watch streams that were still reading a compacted revision, because the disk \
+             is nearly full and needs that revision's space"
+        );
     }
 }
 

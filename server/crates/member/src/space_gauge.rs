@@ -16,8 +16,8 @@ pub(crate) struct Reading {
     pub(crate) free_bytes_min: u64,
     /// The store's logical size.
     pub(crate) store_bytes: u64,
-    /// The size of the store's files, if a client is downloading a snapshot. A download keeps old
-    /// data from being deleted.
+    /// The size of the store's files, if a client is downloading a snapshot, or a watcher is
+    /// reading a compacted revision. Both are downloads here, and keep old data from being deleted.
     pub(crate) file_bytes_during_downloads: Option<u64>,
 }
 

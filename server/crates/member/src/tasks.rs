@@ -413,7 +413,7 @@ pub async fn expire_tokens(member: Arc<Member>) {
 }
 
 /// Closes watch streams whose clients have stopped reading, when other watches need the memory of
-/// their unread events.
+/// their unread events, or when those events keep disk space in use.
 async fn evict_stalled_watches(member: Arc<Member>) {
     let started = tokio::time::Instant::now();
     while !member.replication.is_stopping() {
@@ -423,8 +423,8 @@ async fn evict_stalled_watches(member: Arc<Member>) {
         if let streams @ 1.. = hub.evict_stalled_streams(started.elapsed()) {
             tracing::warn!(
                 streams,
-                "closed watch streams whose clients have stopped reading, because their unread \
-                 events use too much memory"
+                "closed watch streams whose clients have stopped reading, to free the memory or the \
+                 disk space of their unread events"
             );
         }
     }

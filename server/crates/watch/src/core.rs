@@ -598,7 +598,7 @@ impl Core {
 
         let mut evicted = 0;
         for id in std::mem::take(&mut self.pinning_streams) {
-            let Some(queue) = self.queue_of(id).filter(|it| it.has_large_responses()) else {
+            let Some(queue) = self.queue_of(id).filter(|it| it.oldest_pin().is_some()) else {
                 continue;
             };
             if is_stalled(&queue) && queue.evict(&mut self.wakers) {
@@ -618,6 +618,27 @@ impl Core {
             self.ring.release_pins_below(needed_from);
         }
         evicted
+    }
+
+    /// See [`Hub::oldest_pinned_revision`](crate::Hub::oldest_pinned_revision).
+    pub(crate) fn oldest_pin(&self) -> Option<i64> {
+        let streams = self.pinning_streams.iter();
+        let pins = streams.filter_map(|id| self.queue_of(*id)?.oldest_pin());
+        pins.chain(self.ring.oldest_pin()).min()
+    }
+
+    /// See [`Hub::revoke_pins`](crate::Hub::revoke_pins).
+    pub(crate) fn revoke_pins(&mut self, up_to: i64) -> usize {
+        let mut revoked = self.pinning_streams.clone();
+        revoked.retain(|id| {
+            let oldest = self.queue_of(*id).and_then(|queue| queue.oldest_pin());
+            oldest.is_some_and(|revision| revision <= up_to)
+        });
+        for id in &revoked {
+            self.abandon_large_responses(*id);
+        }
+        self.ring.release_pins_below(up_to + 1);
+        revoked.len()
     }
 
     /// The queue of an open or ended stream.

@@ -201,6 +201,18 @@ impl Hub {
         evicted
     }
 
+    /// The oldest large revision that is pinned for a watcher. Once it has been compacted, the pin
+    /// keeps disk space in use.
+    pub fn oldest_pinned_revision(&self) -> Option<i64> {
+        self.shared.with_core(|core| core.oldest_pin())
+    }
+
+    /// Releases the pinned revisions up to and including `up_to`, even if clients are reading them.
+    /// Ends the streams of those clients, and returns their number.
+    pub fn revoke_pins(&self, up_to: i64) -> usize {
+        self.shared.with_core(|core| core.revoke_pins(up_to))
+    }
+
     /// Closes all streams and stops the threads.
     pub fn close(&self) {
         self.shared.inbox.close();

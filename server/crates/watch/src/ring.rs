@@ -77,6 +77,14 @@ impl RevisionRing {
         self.pins > 0
     }
 
+    pub(crate) fn oldest_pin(&self) -> Option<i64> {
+        if !self.has_pins() {
+            return None;
+        }
+        let mut revisions = self.revisions.iter();
+        revisions.find_map(|(it, _)| it.pinned.as_ref().map(|_| it.revision))
+    }
+
     /// Evicts as many revisions as it takes to release the pins of those below `needed_from`.
     pub(crate) fn release_pins_below(&mut self, needed_from: i64) {
         let is_released = |(it, _): &(Arc<RevisionEvents>, usize)| {

@@ -333,10 +333,11 @@ impl StreamQueue {
         state.waker.take()
     }
 
-    /// Whether a large response is queued, and keeps its view pinned.
-    pub(crate) fn has_large_responses(&self) -> bool {
+    /// The oldest revision that a queued response keeps pinned.
+    pub(crate) fn oldest_pin(&self) -> Option<i64> {
         let state = self.state.lock();
-        state.outputs.iter().any(|queued| queued.large.is_some())
+        let large = state.outputs.iter().filter_map(|it| it.large.as_ref());
+        large.map(|it| it.cursor.pinned.revision()).min()
     }
 
     /// Drops the first large response and everything after it. The stream must end too.

@@ -141,6 +141,31 @@ fn only_a_client_that_stops_reading_loses_its_pinned_revision() {
 }
 
 #[test]
+fn revoking_a_pin_frees_its_space_and_ends_only_the_streams_that_need_it() {
+    let [options, _] = limits();
+    let mut store = filled(options);
+    let mut slow = store.client_watching(&watch_all());
+    let mut other = store.client_watching(&watch("later"));
+    assert_eq!(store.hub.oldest_pinned_revision(), None);
+    change_all(&mut store, None);
+    compact_everything(&mut store);
+    for _ in 0..3 {
+        store.run_until_idle();
+        assert!(slow.next().is_none());
+    }
+
+    assert_eq!(store.hub.revoke_pins(DELETION - 1), 0);
+    assert_eq!(store.hub.oldest_pinned_revision(), Some(DELETION));
+    assert_eq!(store.hub.revoke_pins(DELETION), 1);
+    assert_eq!(store.hub.oldest_pinned_revision(), None);
+    assert!(slow.next().is_none() && slow.has_ended);
+    assert!(stored_bytes(&store) < 10 * VALUE_BYTES);
+
+    store.put("later", "1");
+    assert_eq!(store.read_all(&mut other).len(), 1);
+}
+
+#[test]
 fn a_response_that_cannot_be_sent_cancels_its_watcher_unless_it_may_be_fragmented() {
     let [options, _] = limits();
     let mut store = filled(options);
