@@ -922,25 +922,81 @@ async fn a_mirror_leaves_the_data_directory_of_a_stopped_etcd_alone() {
     .await;
 }
 
+/// Returns an etcd, and a stopped member that has cut over from it.
+async fn stopped_after_cutover() -> (Member, MemberBuilder, Member) {
+    let source = Member::start(Binary::Etcd).await;
+    let builder = MemberBuilder::new(Binary::MetaStore)
+        .flag(format!("--mirror-endpoints={}", source.endpoint()));
+    let mut member = builder.clone().start().await;
+    eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
+        let endpoints = format!("--endpoints={}", member.endpoint());
+        let output = ctl_command()
+            .args([&*endpoints, "cutover"])
+            .output()
+            .unwrap();
+        ensure(output.status.success(), format!("{output:?}"))
+    })
+    .await;
+    member.terminate().await;
+    (source, builder, member)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn a_member_opens_its_own_address_without_waiting_for_the_source() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let (_source, builder, mut member) = stopped_after_cutover().await;
+        let address = format!("127.0.0.1:{}", free_port());
+        let urls = format!("http://{},http://{address}", builder.client_address());
+        member.add_flag(&format!("--listen-client-urls={urls}"));
+        member.restart().await;
+        let client = Client::new(&format!("http://{address}"));
+        retry("the address is served", MIRROR_TIMEOUT, || client.status()).await;
+
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        silent.set_nonblocking(true).unwrap();
+        let flag = format!("--mirror-endpoints=http://{}", silent.local_addr().unwrap());
+        restart_with_flag(&mut member, &flag).await;
+        let client = Client::new(&format!("http://{address}"));
+        retry("the address is served", MIRROR_TIMEOUT, || client.status()).await;
+        assert!(silent.accept().is_err(), "the member has called the source");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn while_etcd_is_down_only_the_member_that_has_mirrored_it_takes_its_address() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        for is_rehearsal in [false, true] {
+            let (source, builder, mut member) = stopped_after_cutover().await;
+            drop(source);
+            let address = format!("127.0.0.1:{}", free_port());
+            let urls = format!("http://{},http://{address}", builder.client_address());
+            member.add_flag(&format!("--listen-client-urls={urls}"));
+
+            if is_rehearsal {
+                member.add_flag(&format!(
+                    "--mirror-endpoints=http://127.0.0.1:{}",
+                    free_port()
+                ));
+                restart_and_expect_refusal(&mut member, &address).await;
+            } else {
+                member.restart().await;
+                let client = Client::new(&format!("http://{address}"));
+                retry("the address is served", MIRROR_TIMEOUT, || client.status()).await;
+            }
+        }
+    })
+    .await;
+}
+
 /// Regression test: after a rehearsal, the member took the address when the real etcd restarted.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_cluster_that_has_cut_over_does_not_take_over_another_address() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let rehearsal = Member::start(Binary::Etcd).await;
-        let builder = MemberBuilder::new(Binary::MetaStore)
-            .flag(format!("--mirror-endpoints={}", rehearsal.endpoint()));
-        let mut member = builder.clone().start().await;
-        eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
-            let endpoints = format!("--endpoints={}", member.endpoint());
-            let output = ctl_command()
-                .args([&*endpoints, "cutover"])
-                .output()
-                .unwrap();
-            ensure(output.status.success(), format!("{output:?}"))
-        })
-        .await;
-        member.terminate().await;
+        let (_rehearsal, builder, mut member) = stopped_after_cutover().await;
 
         let address = format!("127.0.0.1:{}", free_port());
         let source = Member::start(Binary::Etcd).await;

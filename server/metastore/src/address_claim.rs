@@ -4,10 +4,13 @@
 //! That the address is free proves nothing, because etcd may merely not have started yet. And the
 //! member's data directory may be left over from a trial or a rehearsal.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use crate::listeners::ClientSocket;
+
+const SOURCE_FILE_NAME: &str = "mirrored-endpoints";
 
 /// How this cluster relates to the one at `--mirror-endpoints`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +19,8 @@ pub enum Lineage {
     NeverMirrored,
     /// That cluster still has the fence of our cutover.
     Successor,
-    /// This cluster has cut over, but that cluster does not have its fence.
+    /// This cluster has cut over, but that cluster does not have its fence. Or it does not respond,
+    /// and this member has mirrored other endpoints.
     Unrelated,
     /// This cluster has cut over, and that cluster does not respond.
     Unknown,
@@ -29,6 +33,8 @@ pub struct AddressClaim {
     owned: PathBuf,
     /// Exists if the address may belong to an etcd whose data this cluster does not continue.
     foreign: PathBuf,
+    /// See [`record_source`].
+    source: PathBuf,
 }
 
 impl AddressClaim {
@@ -38,6 +44,7 @@ impl AddressClaim {
         Self {
             owned: member_directory.join(format!("owns-{address}")),
             foreign: member_directory.join(format!("avoids-{address}")),
+            source: member_directory.join(SOURCE_FILE_NAME),
         }
     }
 
@@ -48,6 +55,22 @@ impl AddressClaim {
     /// An I/O error if the file cannot be written.
     pub fn record_ownership(&self) -> io::Result<()> {
         set_flag(&self.owned, true)
+    }
+
+    /// Whether this member was the last to listen on the address. If so, it may have the address
+    /// whatever its [`Lineage`].
+    ///
+    /// # Errors
+    /// An I/O error if the member's directory cannot be read.
+    pub fn is_owned(&self) -> io::Result<bool> {
+        self.owned.try_exists()
+    }
+
+    /// Whether this member is known to have mirrored a source that had none of these endpoints.
+    pub fn has_mirrored_other_than(&self, endpoints: &[String]) -> bool {
+        let recorded = fs::read_to_string(&self.source).unwrap_or_default();
+        let is_recorded = |endpoint: &String| recorded.lines().any(|line| line == endpoint);
+        !recorded.is_empty() && !endpoints.iter().any(is_recorded)
     }
 
     /// Calls `bind` if the member may have the address. Returns whether it has it now.
@@ -63,7 +86,7 @@ impl AddressClaim {
             set_flag(&self.foreign, lineage == Lineage::Unrelated)?;
         }
         let is_heir = lineage != Lineage::NeverMirrored && !self.foreign.try_exists()?;
-        if !is_heir && !self.owned.try_exists()? {
+        if !is_heir && !self.is_owned()? {
             return Ok(false);
         }
 
@@ -74,6 +97,19 @@ impl AddressClaim {
         }
         Ok(is_bound)
     }
+}
+
+/// Records the endpoints that the member is mirroring. They expose the data of a rehearsal even
+/// while the real etcd is down.
+///
+/// # Errors
+/// An I/O error if the file cannot be written.
+pub fn record_source(member_directory: &Path, endpoints: &[String]) -> io::Result<()> {
+    let path = member_directory.join(SOURCE_FILE_NAME);
+    let mut file = fs::File::create(&path)?;
+    file.write_all(endpoints.join("\n").as_bytes())?;
+    file.sync_all()?;
+    metastore_disk::sync_parent(&path)
 }
 
 /// Creates or removes an empty file.
@@ -119,6 +155,7 @@ mod tests {
             let claim = AddressClaim {
                 owned: directory.path().join("owned"),
                 foreign: directory.path().join("foreign"),
+                source: directory.path().join(SOURCE_FILE_NAME),
             };
             if was_owned {
                 claim.record_ownership().unwrap();

@@ -18,7 +18,7 @@ use metastore_network::tls::ClientTls;
 use metastore_options::{Config, MirrorSettings};
 use metastore_proto::etcdserverpb::{AlarmRequest, AlarmResponse};
 
-use crate::address_claim::{AddressClaim, Lineage};
+use crate::address_claim::{AddressClaim, Lineage, record_source};
 use crate::assemble;
 use crate::client_threads::ClientThreads;
 use crate::listeners::ClientSocket;
@@ -79,6 +79,16 @@ pub fn warn_if_never_mirrored(keyspace: &Keyspace) {
     }
 }
 
+/// Records the source's endpoints if this cluster is mirroring. Call it once the member has caught
+/// up with the leader.
+pub fn remember_source(keyspace: &Keyspace, settings: &MirrorSettings, member_directory: &Path) {
+    if keyspace.is_mirroring()
+        && let Err(error) = record_source(member_directory, &settings.endpoints)
+    {
+        tracing::warn!(%error, "cannot record which endpoints this member mirrors");
+    }
+}
+
 /// The marker file that records, across restarts, that this member has inherited an address from
 /// the source.
 pub fn address_marker(data_directory: &Path, socket: &ClientSocket) -> PathBuf {
@@ -119,7 +129,16 @@ pub async fn serve_on_source_address(
     }
 
     if !keyspace.is_mirroring() {
-        let lineage = lineage(&settings, &keyspace).await;
+        // Clients must not wait for a source that may be long gone.
+        if claim.is_owned()? && socket.try_bind()? {
+            return socket.serve(&threads);
+        }
+        let lineage = match lineage(&settings, &keyspace).await {
+            Lineage::Unknown if claim.has_mirrored_other_than(&settings.endpoints) => {
+                Lineage::Unrelated
+            }
+            lineage => lineage,
+        };
         if claim.try_take(lineage, || socket.try_bind())? {
             return socket.serve(&threads);
         }

@@ -734,8 +734,9 @@ fn serve(
         if let Some(password) = root_password {
             tasks::set_root_password(&member, &password).await;
         }
-        if mirror_settings.is_some() {
+        if let Some(settings) = &mirror_settings {
             crate::mirror::warn_if_never_mirrored(&member.keyspace);
+            crate::mirror::remember_source(&member.keyspace, settings, &member_directory);
         }
         member.ready.send_replace(true);
 
