@@ -489,7 +489,7 @@ fn an_installed_snapshot_becomes_the_current_one() {
     }
 }
 
-/// A member of the first release sends no marker in its handshake, so only its snapshot shows a fork.
+/// A member of the first release sends no marker, so only its snapshot shows a fork.
 #[test]
 fn a_snapshot_of_another_history_is_rejected() {
     for kind in ENGINES {
