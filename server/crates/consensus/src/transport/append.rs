@@ -33,8 +33,9 @@ use crate::raft_types::{
 use crate::recovery::RecoveryGate;
 
 /// Pipeline depth. A follower applies entries before it has synced them, so it serves its clients
-/// promptly for as long as the pipeline has room, however slow its disk is.
-const REQUESTS_IN_FLIGHT_MAX: usize = 256;
+/// promptly for as long as the pipeline has room, however slow its disk is. With pacing,
+/// it holds about 14 s of 100 writes per second. The memory of the entries has its own limit.
+const REQUESTS_IN_FLIGHT_MAX: usize = 512;
 /// With this many requests in flight, further ones are [paced](InFlight::paced_until).
 const PACED_REQUESTS_MIN: usize = 32;
 /// The gap between two paced requests is the time that the requests in flight span, divided by this

@@ -1,6 +1,6 @@
 //! Clusters whose syncs or applies are slow, in virtual time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -81,6 +81,33 @@ async fn a_late_vote_counts_only_if_its_voter_repeats_it() {
         let elected = tokio::time::timeout(Duration::from_secs(2), is_elected).await;
         assert_eq!(elected.is_ok(), !has_lost_vote);
     }
+}
+
+/// On a disk that does two writes per second, a flush of the store stretches a sync to 3.6 s.
+#[tokio::test(start_paused = true)]
+async fn a_follower_applies_promptly_although_its_syncs_take_seconds() {
+    const WRITE_INTERVAL: Duration = Duration::from_millis(10);
+    let cluster = start_with_syncs([0, 0, 3600], 1).await;
+    let leader = write_within(&cluster, Duration::from_secs(60), "one slow disk").await;
+    let consensus = &cluster.members[&leader];
+    let follower = &cluster.members[&3];
+    assert_ne!(leader, 3);
+    sleep(Duration::from_secs(30)).await;
+
+    let mut written = VecDeque::new();
+    let mut delay_max = Duration::ZERO;
+    let end = Instant::now() + Duration::from_secs(15);
+    while Instant::now() < end {
+        let position = consensus.propose("write".into()).await.unwrap();
+        written.push_back((position.index, Instant::now()));
+        sleep(WRITE_INTERVAL).await;
+
+        written.retain(|(index, _)| *index > follower.applied_index());
+        let delay = written.front().map(|(_, at)| at.elapsed());
+        delay_max = delay_max.max(delay.unwrap_or_default());
+    }
+    println!("the longest delay was {delay_max:?}");
+    assert!(delay_max < Duration::from_millis(300), "{delay_max:?}");
 }
 
 #[tokio::test(start_paused = true)]
