@@ -423,8 +423,8 @@ async fn evict_stalled_watches(member: Arc<Member>) {
         if let streams @ 1.. = hub.evict_stalled_streams(started.elapsed()) {
             tracing::warn!(
                 streams,
-                "closed watch streams whose clients have stopped reading, to free the memory or the \
-                 disk space of their unread events"
+                "closed watch streams whose clients have stopped reading, to free the memory or \
+                 the disk space of their unread events"
             );
         }
     }
