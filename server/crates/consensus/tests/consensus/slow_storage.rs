@@ -1,6 +1,6 @@
 //! Clusters whose syncs or applies are slow, in virtual time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -83,6 +83,33 @@ async fn a_late_vote_counts_only_if_its_voter_repeats_it() {
     }
 }
 
+/// On a disk that does two writes per second, a flush of the store stretches a sync to 3.6 s.
+#[tokio::test(start_paused = true)]
+async fn a_follower_applies_promptly_although_its_syncs_take_seconds() {
+    const WRITE_INTERVAL: Duration = Duration::from_millis(10);
+    let cluster = start_with_syncs([0, 0, 3600], 1).await;
+    let leader = write_within(&cluster, Duration::from_secs(60), "one slow disk").await;
+    let consensus = &cluster.members[&leader];
+    let follower = &cluster.members[&3];
+    assert_ne!(leader, 3);
+    sleep(Duration::from_secs(30)).await;
+
+    let mut written = VecDeque::new();
+    let mut delay_max = Duration::ZERO;
+    let end = Instant::now() + Duration::from_secs(15);
+    while Instant::now() < end {
+        let position = consensus.propose("write".into()).await.unwrap();
+        written.push_back((position.index, Instant::now()));
+        sleep(WRITE_INTERVAL).await;
+
+        written.retain(|(index, _)| *index > follower.applied_index());
+        let delay = written.front().map(|(_, at)| at.elapsed());
+        delay_max = delay_max.max(delay.unwrap_or_default());
+    }
+    println!("the longest delay was {delay_max:?}");
+    assert!(delay_max < Duration::from_millis(300), "{delay_max:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_cannot_apply_keeps_its_quorum_alive() {
     let (mut cluster, leader) = start_with_leader(default_options(), 1).await;
@@ -113,6 +140,54 @@ async fn a_follower_that_cannot_apply_keeps_its_quorum_alive() {
         follower.applied_index() == consensus.applied_index()
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_log_of_a_follower_that_cannot_apply_stops_growing() {
+    const LOG_BYTES_MAX: u64 = 256 << 10;
+    const ENTRY_BYTES: u64 = 8 << 10;
+    /// A member that is catching up may keep four times the usual limit.
+    const FITTING_ENTRIES: u64 = 4 * LOG_BYTES_MAX / ENTRY_BYTES;
+
+    for is_needed in [false, true] {
+        let options = ConsensusOptions {
+            log_bytes_max: LOG_BYTES_MAX,
+            ..default_options()
+        };
+        let (mut cluster, leader) = start_with_leader(options, 1).await;
+        let paused = leader % 3 + 1;
+        if is_needed {
+            cluster.stop_member(paused % 3 + 1, true).await;
+        }
+        cluster.apply_pauses[&paused].send_replace(true);
+        let consensus = cluster.members[&leader].clone();
+        let follower = &cluster.members[&paused];
+        let term = consensus.term();
+
+        let writer = consensus.clone();
+        let writes = tokio::spawn(async move {
+            for _ in 0..4 * FITTING_ENTRIES {
+                let command = vec![b'x'; ENTRY_BYTES as usize];
+                writer.propose(command.into()).await.unwrap();
+                sleep(Duration::from_millis(20)).await;
+            }
+        });
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(writes.is_finished(), !is_needed);
+        let stored = follower.log_state().last.unwrap().index.0 - follower.applied_index().0;
+        assert!(
+            (FITTING_ENTRIES / 2..2 * FITTING_ENTRIES).contains(&stored),
+            "{stored}"
+        );
+
+        cluster.apply_pauses[&paused].send_replace(false);
+        with_timeout("the writes", writes).await.unwrap();
+        wait_until("the follower has applied everything", || {
+            follower.applied_index() == consensus.applied_index()
+        })
+        .await;
+        assert_eq!(consensus.term(), term);
+    }
 }
 
 #[tokio::test(start_paused = true)]
