@@ -265,7 +265,7 @@ impl RocksDbEngine {
             let bounds = (&lower[..], upper.as_deref());
             let mut options = ReadOptions::default();
             options.fill_cache(fill_cache && is_first_segment);
-            if !is_first_segment && family == REVISIONS {
+            if !is_first_segment && family == REVISIONS && direction == Direction::Forward {
                 options.set_readahead_size(READ_AHEAD_BYTES);
             }
 
@@ -368,12 +368,13 @@ impl RocksDbEngine {
         Ok(end)
     }
 
-    /// Visits the history records in `from..=to`, ascending.
+    /// Visits the history records in `from..=to`.
     fn scan_history(
         &self,
         mode: ScanMode<'_>,
         from: Revision,
         to: Revision,
+        direction: Direction,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError> {
         // The upper bound is exclusive, so use the last key's successor.
@@ -384,7 +385,7 @@ impl RocksDbEngine {
             REVISIONS,
             revision_key(from).to_vec(),
             Some(upper),
-            Direction::Forward,
+            direction,
             &mut |key, stored| visit_revision(key, stored, visit),
         )
         .map(drop)
@@ -602,7 +603,16 @@ impl Engine for RocksDbEngine {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError> {
-        self.scan_history(ScanMode::Latest, from, to, visit)
+        self.scan_history(ScanMode::Latest, from, to, Direction::Forward, visit)
+    }
+
+    fn scan_revisions_backward(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut RevisionVisitor<'_>,
+    ) -> Result<(), EngineError> {
+        self.scan_history(ScanMode::Latest, from, to, Direction::Backward, visit)
     }
 
     fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -801,7 +811,8 @@ impl ReadView for RocksDbView<'_> {
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError> {
         let mode = ScanMode::Snapshot(&self.snapshot);
-        self.engine.scan_history(mode, from, to, visit)
+        self.engine
+            .scan_history(mode, from, to, Direction::Forward, visit)
     }
 
     fn multi_get_revisions(

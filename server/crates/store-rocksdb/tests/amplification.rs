@@ -41,12 +41,15 @@ struct CountingEngine {
     inner: SharedEngine,
     rows: AtomicUsize,
     record_bytes: AtomicUsize,
+    seeks: AtomicUsize,
 }
 
 #[derive(Debug)]
 struct ReadCost {
     rows: usize,
     record_bytes: usize,
+    /// How many of the rows needed a seek in the history index.
+    seeks: usize,
 }
 
 impl CountingEngine {
@@ -64,6 +67,7 @@ impl CountingEngine {
         let take_cost = || ReadCost {
             rows: self.rows.swap(0, Ordering::Relaxed),
             record_bytes: self.record_bytes.swap(0, Ordering::Relaxed),
+            seeks: self.seeks.swap(0, Ordering::Relaxed),
         };
         take_cost();
         (action(), take_cost())
@@ -114,6 +118,19 @@ impl Engine for CountingEngine {
             })
     }
 
+    fn scan_revisions_backward(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut RevisionVisitor<'_>,
+    ) -> Result<()> {
+        self.inner
+            .scan_revisions_backward(from, to, &mut |revision, tombstone, record| {
+                self.count_record(&record);
+                visit(revision, tombstone, record)
+            })
+    }
+
     fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
         self.count(1);
         self.inner.get_row(table, key)
@@ -136,6 +153,7 @@ impl Engine for CountingEngine {
 
     fn seek_rows(&self, table: Table, keys: &[Bytes]) -> Result<Vec<Option<Row>>> {
         self.count(keys.len());
+        self.seeks.fetch_add(keys.len(), Ordering::Relaxed);
         self.inner.seek_rows(table, keys)
     }
 
@@ -210,16 +228,24 @@ fn rocksdb(directory: &Path) -> SharedEngine {
 }
 
 fn on_both_engines(test: impl Fn(&CountingEngine, Store)) {
+    on_engine(Arc::new(MemoryEngine::new()), &test);
+    on_rocksdb(test);
+}
+
+fn on_rocksdb(test: impl Fn(&CountingEngine, Store)) {
     let directory = tempfile::tempdir().unwrap();
-    for inner in [Arc::new(MemoryEngine::new()), rocksdb(directory.path())] {
-        println!("on RocksDB: {}", inner.is_persistent());
-        let engine = Arc::new(CountingEngine {
-            inner,
-            rows: 0.into(),
-            record_bytes: 0.into(),
-        });
-        test(&engine, Store::open(engine.clone()));
-    }
+    on_engine(rocksdb(directory.path()), test);
+}
+
+fn on_engine(inner: SharedEngine, test: impl Fn(&CountingEngine, Store)) {
+    println!("on RocksDB: {}", inner.is_persistent());
+    let engine = Arc::new(CountingEngine {
+        inner,
+        rows: 0.into(),
+        record_bytes: 0.into(),
+        seeks: 0.into(),
+    });
+    test(&engine, Store::open(engine.clone()));
 }
 
 /// How much one of RocksDB's thread-local perf counters grows during `action`.
@@ -432,6 +458,62 @@ fn a_key_that_was_overwritten_once_needs_no_seek() {
         store.put_all("key", 0..100, b"new");
         let (response, cost) = engine.measure(|| store.reader.range(&historical).unwrap());
         assert_eq!((response.kvs, cost.rows), (expected, 100));
+    });
+}
+
+#[test]
+fn a_list_of_often_rewritten_keys_reads_each_old_record_once_and_seeks_only_for_stragglers() {
+    const KEYS: usize = 2000;
+    on_rocksdb(|engine, mut store| {
+        store.put_all("key", 0..1, b"old");
+        store.put_all("other", 0..KEYS, b"");
+        store.put_all("key", 1..KEYS, b"old");
+        let historical = RangeRequest {
+            revision: store.reader.revision(),
+            ..list("key")
+        };
+        let expected = store.reader.range(&historical).unwrap().kvs;
+        for _ in 0..2 {
+            store.put_all("key", 0..KEYS, b"new");
+        }
+
+        let (response, cost) = engine.measure(|| store.reader.range(&historical).unwrap());
+        assert_eq!(response.kvs, expected);
+        assert!(cost.seeks == 1 && cost.rows < 2 * KEYS + 20, "{cost:?}");
+
+        // One more key than the limit shows whether there are more.
+        for (limit, seeks) in [(126, 127), (127, 0)] {
+            let page = RangeRequest {
+                key: put("key", KEYS - 128, b"").key,
+                limit,
+                ..historical.clone()
+            };
+            let (_, cost) = engine.measure(|| store.reader.range(&page).unwrap());
+            assert!(cost.seeks == seeks && cost.rows < 520, "{cost:?}");
+        }
+    });
+}
+
+#[test]
+fn a_list_at_an_old_revision_reads_little_of_the_history_of_other_keys() {
+    const KEYS: usize = 200;
+    on_rocksdb(|engine, mut store| {
+        for (records, value_bytes) in [(1000, 0), (10, 64 << 10)] {
+            store.put_all("key", 0..KEYS, b"old");
+            store.put_all("other", 0..records, &vec![0; value_bytes]);
+            let historical = RangeRequest {
+                revision: store.reader.revision(),
+                keys_only: true,
+                ..list("key")
+            };
+            for _ in 0..2 {
+                store.put_all("key", 0..KEYS, b"new");
+            }
+
+            let (_, cost) = engine.measure(|| store.reader.range(&historical).unwrap());
+            assert!(cost.rows <= 2 * KEYS + KEYS / 2, "{cost:?}");
+            assert!(cost.record_bytes < 65 << 10, "{cost:?}");
+        }
     });
 }
 

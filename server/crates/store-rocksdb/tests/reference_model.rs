@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use metastore_mutations::{seed, seeds};
 use metastore_store::reference_model::{
-    KeyDistribution, check_engine, check_historical_reads, check_key_count_rebuild,
-    check_read_before_publication,
+    KeyDistribution, check_engine, check_historical_lists, check_historical_reads,
+    check_key_count_rebuild, check_read_before_publication,
 };
 
 fn check(distribution: KeyDistribution, runs: u64, steps: usize) {
@@ -46,4 +46,13 @@ fn wrong_key_counts_are_rebuilt() {
 fn old_revisions_of_a_long_history_are_read_correctly() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     check_historical_reads(Arc::new(common::open(directory.path())), seed());
+}
+
+#[test]
+fn lists_of_rewritten_keys_at_old_revisions_agree_with_the_model() {
+    // About the fewest keys for which a list scans the history, and more than its largest chunk.
+    for keys in [135, 8800] {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        check_historical_lists(Arc::new(common::open(directory.path())), seed(), keys);
+    }
 }

@@ -29,6 +29,7 @@ use crate::garbage::record_bytes;
 use crate::history_index;
 use crate::key_counts::{BlockChanges, KeyCounts, SPLIT_KEYS, count_keys, scan_blocks};
 use crate::lease_rows::{self, LEASE_BYTES, LeaseRecord};
+use crate::live_keys::count_live;
 use crate::metadata_cache::{Metadata, MetadataCache};
 use crate::overlay::{ChangedKey, Overlay};
 use crate::pinned::PinnedRevision;
@@ -39,7 +40,7 @@ use crate::response::{
 use crate::shared::{SERVER_META_PREFIX, STATE_ROW, Shared, StoreOptions, StoreState};
 use crate::spill;
 use crate::validate::LEASE_TTL_MAX_SECONDS;
-use crate::view::{ScanError, count_live};
+use crate::view::ScanError;
 
 /// How many bytes of `prev_kv` a command preloads for watchers. Limited because the keys may not be
 /// watched at all. The watch hub loads the rest on demand.

@@ -352,6 +352,17 @@ pub trait Engine: Send + Sync + 'static {
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError>;
 
+    /// Visits the history records in `from..=to`, descending. This is only a shortcut past
+    /// [`Engine::seek_rows`], so an engine may stop early. The default visits nothing.
+    fn scan_revisions_backward(
+        &self,
+        _from: Revision,
+        _to: Revision,
+        _visit: &mut RevisionVisitor<'_>,
+    ) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Reads a row of an auxiliary table.
     fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 

@@ -12,7 +12,8 @@ use metastore_revision_model::{KeyRange, Revision};
 
 use crate::encoding::{self, KeyValueRef};
 use crate::engine::{Direction, break_if};
-use crate::view::{LiveKey, NeededData, ScanError, View, load_pairs, scan_live};
+use crate::live_keys::{LiveKey, NeededData, load_pairs, scan_live};
+use crate::view::{ScanError, View};
 
 /// Result of a range, without the response's header.
 #[derive(Debug, Default, PartialEq)]

@@ -26,13 +26,14 @@ use crate::event::StoredEvent;
 use crate::export::StoreRevisions;
 use crate::hash;
 use crate::lease_rows::{self, LeaseRecord};
+use crate::live_keys::count_live;
 use crate::pinned::PinnedRevision;
 use crate::range;
 use crate::response::RevisionEvents;
 use crate::shared::Shared;
 use crate::txn::{self, StateAt};
 use crate::validate;
-use crate::view::{BudgetedView, ScanError, View, count_live};
+use crate::view::{BudgetedView, ScanError, View};
 
 /// Scanning a key costs at least as much as checking this many entries of the `KeyChanges` log.
 const CHANGES_PER_KEY: usize = 16;

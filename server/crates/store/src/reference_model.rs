@@ -6,6 +6,7 @@
 //! random commands.
 
 mod check_engine;
+mod check_lists;
 mod random_commands;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,7 @@ pub use check_engine::{
     check_engine, check_historical_reads, check_key_count_rebuild, check_read_before_publication,
     execute,
 };
+pub use check_lists::check_historical_lists;
 pub use random_commands::{KeyDistribution, RandomCommands};
 
 /// One change of one key.

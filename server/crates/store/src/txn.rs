@@ -19,9 +19,10 @@ use metastore_revision_model::KeyRange;
 
 use crate::applier::{Applier, WriteTxn, branch, header};
 use crate::engine::{Direction, EngineError};
+use crate::live_keys::{LiveKey, NeededData, get_live, scan_live};
 use crate::response::{CommandResponse, CommandResult};
 use crate::validate;
-use crate::view::{LiveKey, NeededData, ScanError, View, scan_live};
+use crate::view::{ScanError, View};
 
 /// The branch that each transaction takes, in pre-order.
 pub(crate) type TxnPath = Vec<bool>;
@@ -275,7 +276,7 @@ impl<V: View> CompareState for StateAt<'_, V> {
     }
 
     fn get(&mut self, key: &[u8], needed: NeededData) -> Result<Option<LiveKey>, ScanError> {
-        crate::view::get_live(self.view, key, self.revision, needed)
+        get_live(self.view, key, self.revision, needed)
     }
 
     fn scan(

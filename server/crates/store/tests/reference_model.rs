@@ -7,8 +7,8 @@ use metastore_mutations::{seed, seeds};
 use metastore_proto::Term;
 use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_store::reference_model::{
-    KeyDistribution, RandomCommands, check_engine, check_historical_reads, check_key_count_rebuild,
-    check_read_before_publication,
+    KeyDistribution, RandomCommands, check_engine, check_historical_lists, check_historical_reads,
+    check_key_count_rebuild, check_read_before_publication,
 };
 use metastore_store::{CommandResponse, MemoryEngine, StoreOptions, open};
 
@@ -47,6 +47,11 @@ fn wrong_key_counts_are_rebuilt() {
 #[test]
 fn old_revisions_of_a_long_history_are_read_correctly() {
     check_historical_reads(Arc::new(MemoryEngine::new()), seed());
+}
+
+#[test]
+fn lists_of_rewritten_keys_at_old_revisions_agree_with_the_model() {
+    check_historical_lists(Arc::new(MemoryEngine::new()), seed(), 1500);
 }
 
 #[test]

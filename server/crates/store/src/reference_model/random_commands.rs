@@ -326,6 +326,6 @@ impl RandomCommands {
     }
 }
 
-fn wide_key(number: u64) -> Bytes {
+pub(super) fn wide_key(number: u64) -> Bytes {
     format!("key-{number:06}").into()
 }
