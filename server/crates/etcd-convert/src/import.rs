@@ -384,12 +384,10 @@ fn invalid_database(database: &BoltFile, what: &str) -> ImportError {
 
 /// Main revision of the last record; 1 when there is none.
 pub(super) fn last_revision(database: &BoltFile) -> Result<i64, ImportError> {
-    let mut last = 1;
-    for_each_row(database, "key", |key, _| {
-        last = parse_revision_key(database, key)?.0.main;
-        Ok(())
-    })?;
-    Ok(last)
+    match database.last_key("key")? {
+        Some(key) => Ok(parse_revision_key(database, &key)?.0.main),
+        None => Ok(1),
+    }
 }
 
 fn parse_revision_key(database: &BoltFile, key: &[u8]) -> Result<(Revision, bool), ImportError> {

@@ -70,6 +70,8 @@ pub struct IntegrityReport {
 struct WalkState {
     visited: Vec<u64>,
     last_key: Vec<u8>,
+    /// Whether the walk goes backward, and ends after the first leaf that has a row.
+    only_last_leaf: bool,
 }
 
 impl WalkState {
@@ -77,6 +79,7 @@ impl WalkState {
         Self {
             visited: vec![0; usize::try_from(pages.div_ceil(64)).unwrap_or(0)],
             last_key: Vec::new(),
+            only_last_leaf: false,
         }
     }
 
@@ -241,6 +244,21 @@ impl BoltFile {
         Ok(found)
     }
 
+    /// The last key of a bucket, if it exists and has a row. Reads one page for each tree level.
+    ///
+    /// # Errors
+    /// [`FileError::Damaged`] or [`FileError::Io`] for an unreadable page.
+    pub fn last_key(&self, name: &str) -> Result<Option<Vec<u8>>, FileError> {
+        let mut last = None;
+        if let Some(bucket) = self.bucket(name) {
+            let mut walk = WalkState::new(self.meta.pages);
+            walk.only_last_leaf = true;
+            self.scan_bucket(bucket, &mut walk, &mut |_, _| Ok(ControlFlow::Continue(())))?;
+            last = Some(walk.last_key).filter(|key| !key.is_empty());
+        }
+        Ok(last)
+    }
+
     /// Verifies, like `bbolt check`, that every page is free or reachable exactly once, keys
     /// ascend, and nothing points outside the file.
     ///
@@ -357,7 +375,13 @@ impl BoltFile {
                 if header.count == 0 {
                     return Err(self.damaged_page(page, "a branch page without children"));
                 }
-                for index in 0..usize::from(header.count) {
+                let count = usize::from(header.count);
+                for step in 0..count {
+                    let index = if walk.only_last_leaf {
+                        count - 1 - step
+                    } else {
+                        step
+                    };
                     let element = HEADER_BYTES + index * ELEMENT_BYTES;
                     // Skip the branch element's key: `scan_leaf` checks the key order in the
                     // leaves.
@@ -365,7 +389,8 @@ impl BoltFile {
                         return Err(self.damaged_page(page, "an element extends beyond its page"));
                     };
                     let child = u64_at(child, 0);
-                    if self.scan_tree(child, depth + 1, walk, visit)?.is_break() {
+                    let flow = self.scan_tree(child, depth + 1, walk, visit)?;
+                    if flow.is_break() || (walk.only_last_leaf && !walk.last_key.is_empty()) {
                         return Ok(ControlFlow::Break(()));
                     }
                 }

@@ -64,10 +64,13 @@ fn assert_round_trip(contents: &Contents) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = save(directory.path(), &build(contents));
     assert_eq!(&read(&path).expect("an intact file"), contents);
-    let integrity = BoltFile::open(&path)
-        .and_then(|file| file.check())
-        .expect("an intact file");
+    let file = BoltFile::open(&path).expect("an intact file");
+    let integrity = file.check().expect("an intact file");
     assert_eq!(integrity.problems, Vec::<String>::new());
+    for (name, rows) in contents {
+        let last_key = file.last_key(name).expect("an intact file");
+        assert_eq!(last_key.as_ref(), rows.keys().next_back());
+    }
 }
 
 fn numbered_rows(count: u32, key_bytes: usize, value_bytes: usize) -> BTreeMap<Vec<u8>, Vec<u8>> {
@@ -112,6 +115,29 @@ fn leaf_counts_around_a_branch_split_round_trip() {
         let contents = Contents::from([("a".to_owned(), numbered_rows(count, 20, 3900))]);
         assert_round_trip(&contents);
     }
+}
+
+#[test]
+fn the_last_key_is_found_without_reading_earlier_leaves() {
+    let rows = numbered_rows(300, 20, 3900);
+    let keys: Vec<_> = rows.keys().cloned().collect();
+    let mut bytes = build(&Contents::from([("a".to_owned(), rows)]));
+    let leaf_of = |bytes: &[u8], key: &[u8]| {
+        let at = bytes.windows(key.len()).position(|window| window == key);
+        at.expect("a leaf precedes its branch") / PAGE_BYTES * PAGE_BYTES
+    };
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let last_key = |bytes: &[u8]| BoltFile::open(&save(directory.path(), bytes))?.last_key("a");
+
+    let first_leaf = leaf_of(&bytes, &keys[0]);
+    bytes[first_leaf..][..PAGE_BYTES].fill(0xff);
+    assert!(read(&save(directory.path(), &bytes)).is_err());
+    assert_eq!(last_key(&bytes).ok().flatten().as_ref(), keys.last());
+
+    // Empty the last leaf. Its number of rows follows its ID and its kind.
+    let last_leaf = leaf_of(&bytes, &keys[299]);
+    bytes[last_leaf + 10..][..2].fill(0);
+    assert_eq!(last_key(&bytes).ok().flatten().as_ref(), keys.get(298));
 }
 
 #[test]
@@ -194,6 +220,7 @@ proptest! {
         let _ = read(&path);
         if let Ok(file) = BoltFile::open(&path) {
             let _ = file.check();
+            let _ = file.last_key("key");
         }
     }
 }
