@@ -490,6 +490,7 @@ impl RocksDbEngine {
             latest,
             put_revisions,
             delete_revisions,
+            delete_ranges,
             rows,
         } = batch;
         // Each new key-value pair may be written twice: to `revisions` and inline to `latest`.
@@ -525,6 +526,11 @@ impl RocksDbEngine {
             }
         }
 
+        for range in delete_ranges {
+            // The end is exclusive, so use the last key's successor.
+            let end = [&range.last[..], b"\0"].concat();
+            raw_batch.delete_range_cf(self.family(range.table.name()), &range.first[..], &end[..]);
+        }
         for (table, key, row) in rows {
             let family = self.family(table.name());
             match row {
@@ -666,17 +672,7 @@ impl Engine for RocksDbEngine {
             )));
         };
 
-        let deleted_keys = batch.latest.iter().filter(|(_, row)| row.is_none());
-        let deleted_keys = SlowRange::from_deletions(LATEST, deleted_keys.map(|(key, _)| &key[..]));
-        let deleted_lease_keys = batch
-            .rows
-            .iter()
-            .filter(|(table, _, row)| *table == Table::LeaseKeys && row.is_none());
-        let deleted_lease_keys = SlowRange::from_deletions(
-            Table::LeaseKeys.name(),
-            deleted_lease_keys.map(|(_, key, _)| &key[..]),
-        );
-
+        let bulk_deletions = SlowRange::from_batch(&batch);
         let batch = self.to_rocksdb_batch(batch);
         let bytes = batch.size_in_bytes() as u64;
         reclaimer.admit_write(bytes)?;
@@ -685,7 +681,7 @@ impl Engine for RocksDbEngine {
             .map_err(self.map_error("writing"))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
 
-        for range in deleted_keys.into_iter().chain(deleted_lease_keys) {
+        for range in bulk_deletions.into_iter().flatten() {
             reclaimer.record_deletions(range, Instant::now());
         }
         Ok(())

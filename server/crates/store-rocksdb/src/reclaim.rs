@@ -10,13 +10,13 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use metastore_store::engine::{EngineError, Table};
+use metastore_store::engine::{EngineError, Table, WriteBatch};
 use parking_lot::{Condvar, Mutex};
 use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, properties};
 
 use crate::error::{io_error, operation_error};
-use crate::options::family_names;
+use crate::options::{LATEST, family_names};
 
 /// How often file sizes and wasted work are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -76,14 +76,37 @@ impl SlowRange {
         self.skipped + self.deleted_rows * SKIPPED_PER_DELETED_ROW
     }
 
-    /// The range of the keys that a batch deletes, if it is a bulk deletion.
-    pub(crate) fn from_deletions<'a>(
+    /// The bulk deletions of a batch in the tables that requests scan.
+    pub(crate) fn from_batch(batch: &WriteBatch) -> [Option<Self>; 2] {
+        let keys = batch.latest.iter().filter(|(_, row)| row.is_none());
+        let keys = keys.map(|(key, _)| (&key[..], &key[..], 1));
+
+        let table = Table::LeaseKeys;
+        let rows = batch
+            .rows
+            .iter()
+            .filter(|(of, _, row)| *of == table && row.is_none());
+        let rows = rows.map(|(_, key, _)| (&key[..], &key[..], 1));
+        let ranges = batch.delete_ranges.iter().filter(|it| it.table == table);
+        let ranges = ranges.map(|it| (&it.first[..], &it.last[..], it.rows));
+        [
+            Self::from_deletions(LATEST, keys),
+            Self::from_deletions(table.name(), rows.chain(ranges)),
+        ]
+    }
+
+    /// The range that covers all deletions, if they are a bulk deletion. Each has a first key, a
+    /// last key and a number of rows.
+    fn from_deletions<'a>(
         family: &'static str,
-        keys: impl Iterator<Item = &'a [u8]> + Clone,
+        deletions: impl Iterator<Item = (&'a [u8], &'a [u8], u64)> + Clone,
     ) -> Option<Self> {
-        let rows = Some(keys.clone().count() as u64).filter(|rows| *rows >= BULK_DELETION_ROWS)?;
-        let lower = keys.clone().min()?.to_vec();
-        let upper = keys.max().map(Vec::from);
+        let rows = deletions.clone().map(|(_, _, rows)| rows).sum();
+        if rows < BULK_DELETION_ROWS {
+            return None;
+        }
+        let lower = deletions.clone().map(|(first, _, _)| first).min()?.to_vec();
+        let upper = deletions.map(|(_, last, _)| last).max().map(Vec::from);
         Some(Self {
             family,
             lower,
@@ -772,6 +795,7 @@ mod tests {
         let now = Instant::now();
         for key in [b"b", b"c", b"a"] {
             let keys = std::iter::repeat_n(&key[..], BULK_DELETION_ROWS as usize);
+            let keys = keys.map(|key| (key, key, 1));
             reclaimer.record_deletions(SlowRange::from_deletions("latest", keys).unwrap(), now);
         }
         assert_eq!(reclaimer.state.slow_ranges.lock().len(), 1);

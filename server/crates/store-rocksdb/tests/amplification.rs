@@ -18,8 +18,8 @@ use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest, request_op,
 };
-use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
+use metastore_proto::internal::{Command, LeaseRevokeCommand};
 use metastore_proto::{LeaseId, Term};
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 use metastore_store::ReadBudget;
@@ -28,7 +28,7 @@ use metastore_store::engine::{
     RevisionVisitor, Row, RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
 };
 use metastore_store::export::scan_history;
-use metastore_store::{MemoryEngine, SharedEngine};
+use metastore_store::{CommandResponse, MemoryEngine, SharedEngine, verify};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::properties::ESTIMATE_TABLE_READERS_MEM;
@@ -42,6 +42,7 @@ struct CountingEngine {
     rows: AtomicUsize,
     record_bytes: AtomicUsize,
     seeks: AtomicUsize,
+    batch_rows_max: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -50,6 +51,8 @@ struct ReadCost {
     record_bytes: usize,
     /// How many of the rows needed a seek in the history index.
     seeks: usize,
+    /// The most rows and ranges that one write changed in the auxiliary tables.
+    batch_rows_max: usize,
 }
 
 impl CountingEngine {
@@ -68,6 +71,7 @@ impl CountingEngine {
             rows: self.rows.swap(0, Ordering::Relaxed),
             record_bytes: self.record_bytes.swap(0, Ordering::Relaxed),
             seeks: self.seeks.swap(0, Ordering::Relaxed),
+            batch_rows_max: self.batch_rows_max.swap(0, Ordering::Relaxed),
         };
         take_cost();
         (action(), take_cost())
@@ -174,6 +178,8 @@ impl Engine for CountingEngine {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
+        let rows = batch.rows.len() + batch.delete_ranges.len();
+        self.batch_rows_max.fetch_max(rows, Ordering::Relaxed);
         self.inner.write(batch)
     }
 
@@ -244,6 +250,7 @@ fn on_engine(inner: SharedEngine, test: impl Fn(&CountingEngine, Store)) {
         rows: 0.into(),
         record_bytes: 0.into(),
         seeks: 0.into(),
+        batch_rows_max: 0.into(),
     });
     test(&engine, Store::open(engine.clone()));
 }
@@ -760,6 +767,105 @@ fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints(
     );
     assert_eq!(state(&copy), state(&store));
     assert_eq!(state(&Store::open(engine)), state(&store));
+}
+
+#[test]
+fn a_large_deletion_of_leased_keys_writes_bounded_batches() {
+    const KEYS: usize = 3000;
+    on_rocksdb(|engine, mut store| {
+        // About 500 deletions of such keys fit in memory, and 130 in a chunk.
+        let prefix = "k".repeat(4000);
+        let RangeRequest { key, range_end, .. } = list(&prefix);
+        let delete = Request::DeleteRange(DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: false,
+        });
+        let revoke = Request::LeaseRevoke(LeaseRevokeCommand {
+            id: 1,
+            expired_in_term: 0,
+        });
+        store.apply([1, 2, 3].map(|id| Request::LeaseGrant(LeaseGrantRequest { id, ttl: 100 })));
+
+        for (request, leases) in [(delete, 3), (revoke, 1)] {
+            store.apply((0..KEYS).map(|number| {
+                Request::Put(PutRequest {
+                    lease: 1 + number as i64 % leases,
+                    ..put(&prefix, number, b"")
+                })
+            }));
+            let (_, cost) = engine.measure(|| store.apply([request]));
+            assert!(cost.batch_rows_max < 1200, "{cost:?}");
+            assert_eq!(store.reader.key_count().unwrap(), 0);
+            assert!(
+                store
+                    .reader
+                    .scan_rows(Table::LeaseKeys, b"")
+                    .unwrap()
+                    .is_empty()
+            );
+        }
+    });
+}
+
+#[test]
+fn a_lease_that_is_revoked_after_spilled_deletions_loses_exactly_its_remaining_keys() {
+    const KEYS: usize = 1000;
+    on_rocksdb(|engine, mut store| {
+        let prefix = "k".repeat(4000);
+        let key = |number| put(&prefix, number, b"").key;
+        let attach = |number| {
+            Request::Put(PutRequest {
+                lease: 1,
+                ..put(&prefix, number, b"")
+            })
+        };
+        let delete = |from, to| {
+            Request::DeleteRange(DeleteRangeRequest {
+                key: key(from),
+                range_end: key(to),
+                prev_kv: false,
+            })
+        };
+        store.apply([Request::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 100 })]);
+        store.apply((0..2 * KEYS).map(attach));
+
+        // The first deletion fills the overlay, and the third covers the second.
+        for request in [
+            delete(0, 600),
+            delete(700, 710),
+            delete(650, KEYS),
+            attach(705),
+        ] {
+            store.execute(request);
+        }
+        let remaining: Vec<_> = (600..650)
+            .chain([705])
+            .chain(KEYS..2 * KEYS)
+            .map(key)
+            .collect();
+        assert!(store.applier.lease_keys(LeaseId(1)).unwrap() == remaining);
+        verify(engine, &mut |_| Ok(())).unwrap();
+
+        let revoke = Command {
+            request: Some(Request::LeaseRevoke(LeaseRevokeCommand {
+                id: 1,
+                expired_in_term: 0,
+            })),
+            ..Command::default()
+        };
+        let response = store.applier.execute(&revoke, Term(1)).unwrap();
+        let Ok(CommandResponse::LeaseRevoke(_, revoked)) = response else {
+            panic!("{response:?}");
+        };
+        assert_eq!(revoked.count, remaining.len());
+        assert!(revoked.first == remaining[..100] && revoked.last == key(2 * KEYS - 1));
+
+        let grant = Request::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 100 });
+        store.apply([grant, attach(1500)]);
+        assert!(store.reader.lease_keys(LeaseId(1)).unwrap() == [key(1500)]);
+        assert_eq!(verify(engine, &mut |_| Ok(())).unwrap().attached_keys, 1);
+    });
 }
 
 #[test]

@@ -11,7 +11,9 @@ use common::{
 };
 use metastore_proto::EncodedKeyValue;
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
-use metastore_store::engine::{Direction, Engine, RowParts, Table, WriteBatch, break_if};
+use metastore_store::engine::{
+    DeletedRange, Direction, Engine, RowParts, Table, WriteBatch, break_if,
+};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -70,18 +72,29 @@ fn table() -> impl Strategy<Value = Table> {
     prop::sample::select(Table::ALL.to_vec())
 }
 
+fn deleted_range() -> impl Strategy<Value = DeletedRange> {
+    (table(), key(), key()).prop_map(|(table, one, other)| DeletedRange {
+        table,
+        first: one.clone().min(other.clone()),
+        last: one.max(other),
+        rows: 1,
+    })
+}
+
 fn batch() -> impl Strategy<Value = WriteBatch> {
     (
         vec((key(), prop::option::weighted(0.7, row())), 0..8),
         vec((revision(), any::<bool>(), stored_record()), 0..8),
         vec(revision(), 0..4),
+        vec(deleted_range(), 0..2),
         vec((table(), key(), prop::option::weighted(0.7, value())), 0..8),
     )
         .prop_map(
-            |(latest, put_revisions, delete_revisions, rows)| WriteBatch {
+            |(latest, put_revisions, delete_revisions, delete_ranges, rows)| WriteBatch {
                 latest,
                 put_revisions,
                 delete_revisions,
+                delete_ranges,
                 rows,
             },
         )

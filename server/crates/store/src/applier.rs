@@ -2,6 +2,8 @@
 //! and then *publishes* the new revision, which makes it visible to readers. To bound memory, part
 //! of a large deletion is *spilled*: written to the engine before the commit.
 
+mod deletion;
+
 use std::collections::{BTreeMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -11,10 +13,9 @@ use bytes::Bytes;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::request_op::Request as OpRequest;
 use metastore_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
-    LeaseCheckpointRequest, LeaseCheckpointResponse, LeaseGrantRequest, LeaseGrantResponse,
-    LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    ResponseHeader, TxnRequest,
+    CompactionRequest, CompactionResponse, LeaseCheckpointRequest, LeaseCheckpointResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, LeaseRevokeCommand};
@@ -23,7 +24,7 @@ use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 
 use crate::counters::UncommittedCounts;
 use crate::encoding::{self, KeyValueRef};
-use crate::engine::{Direction, EngineError, RowParts, Table, WriteBatch};
+use crate::engine::{EngineError, RowParts, Table};
 use crate::event::StoredEvent;
 use crate::garbage::record_bytes;
 use crate::history_index;
@@ -34,9 +35,7 @@ use crate::metadata_cache::{Metadata, MetadataCache};
 use crate::overlay::{ChangedKey, Overlay};
 use crate::pinned::PinnedRevision;
 use crate::range;
-use crate::response::{
-    CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, RevokedKeys,
-};
+use crate::response::{CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents};
 use crate::shared::{SERVER_META_PREFIX, STATE_ROW, Shared, StoreOptions, StoreState};
 use crate::spill;
 use crate::validate::LEASE_TTL_MAX_SECONDS;
@@ -106,27 +105,6 @@ impl WriteTxn {
     fn next_revision(&mut self) -> Revision {
         self.changes += 1;
         Revision::new(self.main(), self.changes - 1)
-    }
-}
-
-/// Live keys that are about to be deleted, ascending.
-#[derive(Default)]
-struct DeletionChunk {
-    keys: Vec<(Bytes, Metadata)>,
-    bytes: usize,
-    /// The request deletes a single key, and so contains that key. The deletion then needs no more
-    /// memory than a put, and is never spilled.
-    is_named: bool,
-}
-
-impl DeletionChunk {
-    fn push(&mut self, key: Bytes, live: Metadata) {
-        self.bytes += spill::deletion_bytes(&key);
-        self.keys.push((key, live));
-    }
-
-    const fn is_full(&self) -> bool {
-        self.bytes >= spill::CHUNK_BYTES && self.keys.len() > 1
     }
 }
 
@@ -305,7 +283,7 @@ impl Applier {
     }
 
     /// Returns the rows of an auxiliary table with this key prefix, in order, including uncommitted
-    /// changes.
+    /// changes. For [`Table::LeaseKeys`], use [`Self::lease_keys`].
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
@@ -337,12 +315,12 @@ impl Applier {
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
     pub fn lease_keys(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>, EngineError> {
-        let rows = self
-            .overlay
-            .scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
-        rows.iter()
-            .map(|(key, _)| Ok(Bytes::copy_from_slice(lease_rows::attached_key(key)?)))
-            .collect()
+        let mut keys = Vec::new();
+        self.overlay.scan_lease_keys(id, b"", &mut |key| {
+            keys.push(Bytes::copy_from_slice(key));
+            ControlFlow::Continue(())
+        })?;
+        Ok(keys)
     }
 
     /// Writes everything since the last commit as one batch, then publishes it to readers.
@@ -699,129 +677,6 @@ impl Applier {
         })
     }
 
-    fn execute_delete_range(
-        &mut self,
-        delete: &DeleteRangeRequest,
-    ) -> Result<CommandResult, EngineError> {
-        let mut write = self.begin();
-        let response = self.delete_range(&mut write, delete)?;
-        self.finish(write);
-        Ok(Ok(CommandResponse::DeleteRange(response)))
-    }
-
-    pub(crate) fn delete_range(
-        &mut self,
-        write: &mut WriteTxn,
-        delete: &DeleteRangeRequest,
-    ) -> Result<DeleteRangeResponse, EngineError> {
-        self.op_counts.deletes += 1;
-        self.op_counts.ranges += u64::from(delete.prev_kv);
-        let mut rest = Some(KeyRange::new(delete.key.clone(), delete.range_end.clone()));
-        let mut response = DeleteRangeResponse::default();
-        let needs_previous = delete.prev_kv && self.needs_response;
-        while let Some(range) = rest {
-            let chunk;
-            (chunk, rest) = self.first_live_keys(&range)?;
-            response.deleted += chunk.keys.len() as i64;
-            self.delete_chunk(
-                write,
-                chunk,
-                needs_previous.then_some(&mut response.prev_kvs),
-            )?;
-        }
-        Ok(DeleteRangeResponse {
-            header: header(write.revision()),
-            ..response
-        })
-    }
-
-    /// Deletes keys and appends their old key-value pairs to `previous_pairs`. Spills deletions if
-    /// the overlay is full.
-    fn delete_chunk(
-        &mut self,
-        write: &mut WriteTxn,
-        chunk: DeletionChunk,
-        mut previous_pairs: Option<&mut Vec<EncodedKeyValue>>,
-    ) -> Result<(), EngineError> {
-        let may_spill = !chunk.is_named && self.shared.engine.is_persistent();
-        let mut spilled = WriteBatch::default();
-
-        for (key, live) in chunk.keys {
-            let pair = match &mut previous_pairs {
-                Some(pairs) => {
-                    pairs.push(self.pair_at(live.revision)?);
-                    pairs.last()
-                }
-                None => None,
-            };
-            self.change_lease(&key, live.lease, 0);
-            let is_committed = live.revision.main <= self.overlay.committed_revision;
-            if may_spill && is_committed && self.deletion_bytes >= self.deletion_bytes_max {
-                let revision = write.next_revision();
-                self.cache.insert(&key, Metadata::deleted(revision));
-                self.state.bytes_added += spill::add(&mut spilled, key, live, revision);
-            } else {
-                self.deletion_bytes += spill::deletion_bytes(&key);
-                self.delete(write, &key, live, pair)?;
-            }
-        }
-
-        if let Some(((first, _), (last, _))) = spilled.latest.first().zip(spilled.latest.last()) {
-            let (lowest, highest) = write
-                .spilled_bounds
-                .as_ref()
-                .map_or((first, last), |(lowest, highest)| {
-                    (lowest.min(first), highest.max(last))
-                });
-            write.spilled_bounds = Some((lowest.clone(), highest.clone()));
-            self.overlay.has_spilled = true;
-            self.overlay.last_deletion = write.main();
-            self.shared
-                .last_deletion
-                .store(write.main(), Ordering::Release);
-            self.shared.engine.write(spilled)?;
-        }
-        Ok(())
-    }
-
-    fn delete(
-        &mut self,
-        write: &mut WriteTxn,
-        key: &[u8],
-        live: Metadata,
-        previous_pair: Option<&EncodedKeyValue>,
-    ) -> Result<(), EngineError> {
-        let revision = write.next_revision();
-        let tombstone_pair = KeyValueRef {
-            key,
-            ..KeyValueRef::default()
-        }
-        .encode();
-        let key = encoding::key(&tombstone_pair)?;
-
-        let row = LatestRow {
-            revision,
-            create_revision: 0,
-            version: 0,
-            lease: 0,
-            previous: live.revision,
-            tombstone: true,
-            key_value: None,
-        };
-
-        let previous = self.prev_kv_revision(live.revision, revision.main)?;
-        let event = StoredEvent::deletion(&key, revision, previous)?;
-        self.record_change(
-            write,
-            key,
-            row,
-            tombstone_pair,
-            event,
-            previous_pair,
-            Some(live),
-        )
-    }
-
     /// Records a change in the overlay, the cache and the events.
     #[allow(clippy::too_many_arguments)]
     fn record_change(
@@ -959,43 +814,6 @@ impl Applier {
         Ok(self.metadata(key)?.filter(|metadata| !metadata.tombstone))
     }
 
-    /// The first chunk of a range's live keys, and the rest of the range if it has more.
-    fn first_live_keys(
-        &mut self,
-        range: &KeyRange,
-    ) -> Result<(DeletionChunk, Option<KeyRange>), EngineError> {
-        let mut chunk = DeletionChunk::default();
-        if range.is_single() {
-            chunk.is_named = true;
-            if let Some(live) = self.live_metadata(&range.start)? {
-                chunk.push(range.start.clone(), live);
-            }
-            return Ok((chunk, None));
-        }
-
-        let mut rest = None;
-        self.overlay.scan_latest(
-            range,
-            Direction::Forward,
-            RowParts::Metadata,
-            &mut |key, row| {
-                let key = Bytes::copy_from_slice(key);
-                if chunk.is_full() {
-                    rest = Some(KeyRange {
-                        start: key,
-                        end: range.end.clone(),
-                    });
-                    return ControlFlow::Break(());
-                }
-                if !row.tombstone {
-                    chunk.push(key, Metadata::from(&row));
-                }
-                ControlFlow::Continue(())
-            },
-        )?;
-        Ok((chunk, rest))
-    }
-
     /// The key-value pair written at `revision`, which must not have been compacted.
     pub(crate) fn pair_at(&self, revision: Revision) -> Result<EncodedKeyValue, EngineError> {
         Ok(self.record_at(revision)?.1.key_value)
@@ -1104,23 +922,7 @@ impl Applier {
         }
 
         let mut write = self.begin();
-        let mut chunk = DeletionChunk::default();
-        let keys = self.lease_keys(LeaseId(revoke.id))?;
-        let revoked = RevokedKeys::new(&keys);
-        for key in keys {
-            let Some(live) = self.live_metadata(&key)? else {
-                return Err(EngineError::Corrupt(format!(
-                    "lease {:016x} has a key that does not exist",
-                    revoke.id
-                )));
-            };
-            chunk.push(key, live);
-            if chunk.is_full() {
-                self.delete_chunk(&mut write, std::mem::take(&mut chunk), None)?;
-            }
-            self.op_counts.deletes += 1;
-        }
-        self.delete_chunk(&mut write, chunk, None)?;
+        let revoked = self.delete_lease_keys(&mut write, revoke.id)?;
 
         let row = LeaseRecord::row_key(revoke.id);
         self.overlay.set_row(Table::Lease, row, None);

@@ -158,6 +158,8 @@ pub struct WriteBatch {
     pub put_revisions: Vec<(Revision, bool, RevisionRecord)>,
     /// Records to delete from `revisions`.
     pub delete_revisions: Vec<Revision>,
+    /// Ranges to delete from the auxiliary tables.
+    pub delete_ranges: Vec<DeletedRange>,
     /// Rows of the auxiliary tables; `None` deletes the row.
     pub rows: Vec<(Table, Bytes, Option<Bytes>)>,
 }
@@ -168,8 +170,22 @@ impl WriteBatch {
         self.latest.is_empty()
             && self.put_revisions.is_empty()
             && self.delete_revisions.is_empty()
+            && self.delete_ranges.is_empty()
             && self.rows.is_empty()
     }
+}
+
+/// The deletion of the rows of an auxiliary table in `first..=last`, which must not be empty.
+#[derive(Clone, Debug)]
+pub struct DeletedRange {
+    /// The table.
+    pub table: Table,
+    /// The first row key.
+    pub first: Bytes,
+    /// The last row key.
+    pub last: Bytes,
+    /// About how many rows the range has. An engine can use this to plan its compactions.
+    pub rows: u64,
 }
 
 /// Sizes of the database.

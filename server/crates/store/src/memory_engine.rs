@@ -293,6 +293,7 @@ impl Engine for MemoryEngine {
             latest,
             put_revisions,
             delete_revisions,
+            delete_ranges,
             rows: table_rows,
         } = batch;
         let mut size_delta = 0;
@@ -308,6 +309,9 @@ impl Engine for MemoryEngine {
             }
             for revision in delete_revisions {
                 freed_records.extend(rows.delete_revision(revision));
+            }
+            for range in delete_ranges {
+                size_delta += rows.delete_range(range);
             }
             for (table, key, value) in table_rows {
                 size_delta += rows.set_row(table, key, value);

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use metastore_revision_model::{LatestRow, Revision, RevisionRecord};
 
-use crate::engine::Table;
+use crate::engine::{DeletedRange, Table};
 
 /// A row's memory overhead: the struct, its share of the tree, and allocation headers.
 const ROW_OVERHEAD_BYTES: i64 = 200;
@@ -102,6 +102,13 @@ impl Rows {
             None => rows.remove(&key),
         };
         added - old.map_or(0, |old| row_bytes(&key, &old))
+    }
+
+    /// Returns the change in memory use.
+    pub fn delete_range(&mut self, range: DeletedRange) -> i64 {
+        let rows = &mut self.tables[range.table as usize];
+        let deleted = rows.extract_if(range.first..=range.last, |_, _| true);
+        deleted.map(|(key, value)| -row_bytes(&key, &value)).sum()
     }
 
     pub fn bytes(&self) -> i64 {

@@ -5,11 +5,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
+use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord, prefix_end};
 
 use crate::engine::{
-    Direction, EngineError, LatestVisitor, Row, RowParts, RowVisitor, Table, WriteBatch,
+    DeletedRange, Direction, EngineError, LatestVisitor, Row, RowParts, RowVisitor, Table,
+    WriteBatch,
 };
+use crate::lease_rows;
 use crate::shared::Shared;
 use crate::spill::SPILLED_ROW;
 use crate::view::{ScanError, View};
@@ -20,6 +22,14 @@ pub(crate) struct ChangedKey {
     pub row: LatestRow,
     /// Whether the key was live before the first of these commands.
     pub was_live: bool,
+}
+
+/// All committed keys of one lease in `first..=last`.
+pub(crate) struct DetachedKeys {
+    pub first: Bytes,
+    pub last: Bytes,
+    /// How many of them have no row in the overlay.
+    pub count: u64,
 }
 
 /// The writes of the next batch. Reads merge them with the engine, so that each command sees the
@@ -37,6 +47,8 @@ pub(crate) struct Overlay {
     /// New records, in the order of their revisions.
     pub history: Vec<(Revision, bool, RevisionRecord)>,
     pub rows: BTreeMap<(Table, Bytes), Option<Bytes>>,
+    /// Deleted ranges of [`Table::LeaseKeys`], by their first row key. `rows` overrides them.
+    detached: BTreeMap<Bytes, DeletedRange>,
 }
 
 impl Overlay {
@@ -49,6 +61,7 @@ impl Overlay {
             keys: BTreeMap::new(),
             history: Vec::new(),
             rows: BTreeMap::new(),
+            detached: BTreeMap::new(),
         }
     }
 
@@ -72,12 +85,89 @@ impl Overlay {
         self.rows.insert((table, key), value);
     }
 
+    /// Detaches keys from their leases, with memory for each lease instead of each key.
+    pub fn detach_keys(&mut self, leases: BTreeMap<i64, DetachedKeys>) {
+        for (id, keys) in leases {
+            let first = lease_rows::attachment_row_key(id, &keys.first);
+            if keys.count == 1 {
+                self.set_row(Table::LeaseKeys, first, None);
+                continue;
+            }
+            let range = DeletedRange {
+                table: Table::LeaseKeys,
+                first: first.clone(),
+                last: lease_rows::attachment_row_key(id, &keys.last),
+                rows: keys.count,
+            };
+            self.detached.insert(first, range);
+        }
+    }
+
+    /// Visits the keys of a lease at or after `from`, ascending.
+    pub fn scan_lease_keys(
+        &self,
+        id: i64,
+        from: &[u8],
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<(), EngineError> {
+        let prefix = lease_rows::attachment_row_key(id, b"");
+        let lower = lease_rows::attachment_row_key(id, from);
+        let upper = Some(prefix_end(&prefix)).filter(|end| end[..] != *b"\0");
+
+        // The ranges may overlap.
+        let mut ranges = self
+            .detached
+            .range(prefix.clone()..)
+            .map(|(_, it)| it)
+            .peekable();
+        let mut detached_up_to: &[u8] = b"";
+        let mut is_attached = |row_key: &[u8]| {
+            while let Some(range) = ranges.next_if(|range| range.first <= row_key) {
+                detached_up_to = detached_up_to.max(&range.last);
+            }
+            row_key > detached_up_to
+        };
+
+        let changed = self.rows.range((Table::LeaseKeys, lower.clone())..);
+        let changed = changed
+            .take_while(|((table, key), _)| *table == Table::LeaseKeys && key.starts_with(&prefix))
+            .map(|((_, key), value)| (&key[..], value.is_some()));
+        let mut result = Ok(());
+        merge(
+            changed,
+            Direction::Forward,
+            |visit| {
+                self.shared.engine.scan_range(
+                    Table::LeaseKeys,
+                    &lower,
+                    upper.as_deref(),
+                    Direction::Forward,
+                    &mut |row_key, _| visit(row_key, is_attached(row_key)),
+                )
+            },
+            &mut |row_key, is_attached| match lease_rows::attached_key(row_key) {
+                Ok(key) if is_attached => visit(key),
+                Ok(_) => ControlFlow::Continue(()),
+                Err(error) => {
+                    result = Err(error);
+                    ControlFlow::Break(())
+                }
+            },
+        )?;
+        Ok(result?)
+    }
+
     /// The rows whose keys start with `prefix`, in the order of their keys.
     pub fn scan_rows(
         &self,
         table: Table,
         prefix: &[u8],
     ) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
+        assert_ne!(
+            table,
+            Table::LeaseKeys,
+            "only `scan_lease_keys` hides detached keys"
+        );
         let mut merged = BTreeMap::new();
         self.shared
             .engine
@@ -157,6 +247,7 @@ impl Overlay {
                 .collect(),
             put_revisions: std::mem::take(&mut self.history),
             delete_revisions: Vec::new(),
+            delete_ranges: std::mem::take(&mut self.detached).into_values().collect(),
             rows: rows
                 .into_iter()
                 .map(|((table, key), value)| (table, key, value))

@@ -165,7 +165,11 @@ impl ReferenceModel {
                     return Err(EtcdError::LeaseNotFound);
                 }
                 let keys = self.lease_keys(revoke.id);
-                let revoked = RevokedKeys::new(&keys);
+                let revoked = RevokedKeys {
+                    count: keys.len(),
+                    first: keys.iter().take(100).cloned().collect(),
+                    last: keys.last().cloned().unwrap_or_default(),
+                };
                 for key in keys {
                     self.write(&mut changes, key, None);
                 }

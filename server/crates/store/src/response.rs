@@ -42,11 +42,13 @@ pub struct RevokedKeys {
 }
 
 impl RevokedKeys {
-    pub(crate) fn new(sorted: &[Bytes]) -> Self {
-        Self {
-            count: sorted.len(),
-            first: sorted.iter().take(100).cloned().collect(),
-            last: sorted.last().cloned().unwrap_or_default(),
+    /// Adds the next keys.
+    pub(crate) fn extend(&mut self, sorted: &[Bytes]) {
+        self.count += sorted.len();
+        let room = 100 - self.first.len();
+        self.first.extend(sorted.iter().take(room).cloned());
+        if let Some(last) = sorted.last() {
+            self.last = last.clone();
         }
     }
 }

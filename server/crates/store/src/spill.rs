@@ -8,6 +8,9 @@
 //! revision, and find the deleted versions in the history index. A crash or a checkpoint can
 //! capture spilled deletions without their commit. [`roll_back`] undoes them when the store is
 //! opened, and the command is then replayed from the Raft log.
+//!
+//! The keys stay attached to their leases until the commit, which detaches them with one range
+//! deletion for each lease. So there are no attachments to restore.
 
 use std::ops::ControlFlow;
 

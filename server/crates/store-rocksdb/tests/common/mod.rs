@@ -58,6 +58,11 @@ impl Model {
                 None => self.latest.remove(key),
             };
         }
+        for range in &batch.delete_ranges {
+            self.rows.retain(|(table, key), _| {
+                *table != range.table || *key < range.first || *key > range.last
+            });
+        }
         for (table, key, value) in &batch.rows {
             match value {
                 Some(value) => self.rows.insert((*table, key.clone()), value.clone()),
