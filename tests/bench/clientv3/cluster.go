@@ -47,6 +47,8 @@ type cluster struct {
 	// tls is the clients' configuration, or nil for plaintext.
 	tls    *tls.Config
 	report func(row, float64)
+	// endTurn lets the other server's cluster run for a while. It is set for the workloads.
+	endTurn func()
 	// peakBeforeRestart is the peak resident memory of the members' earlier processes, in bytes.
 	peakBeforeRestart float64
 	// machine is set with -degraded. cleanUp removes it after the members have exited.

@@ -120,8 +120,8 @@ func main() {
 	}
 }
 
-// compareWorkloads prints a Markdown table. Runs alternate between etcd and MetaStore, so that
-// drift in the machine's speed affects both equally.
+// compareWorkloads prints a Markdown table. etcd and MetaStore take turns, slice by slice. The
+// workloads for overload and faults have no slices, so they run on one cluster at a time.
 func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 	selectedWorkloads := slices.DeleteFunc(workloads, func(w workload) bool { return !namePattern.MatchString(w.name) })
 	if len(selectedWorkloads) == 0 {
@@ -133,8 +133,9 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 		values := map[row]map[string][]float64{}
 		failedRuns := map[string]int{}
 		for range *rounds {
-			for _, s := range servers {
+			takeTurns(servers, func(s server, endTurn func()) {
 				err := withCluster(s, w.name, w.flags, func(c *cluster) {
+					c.endTurn = endTurn
 					c.report = func(r row, value float64) {
 						if values[r] == nil {
 							rows, values[r] = append(rows, r), map[string][]float64{}
@@ -147,7 +148,7 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 				if err != nil {
 					failedRuns[fmt.Sprintf("%s: %v", s.name, err)]++
 				}
-			}
+			})
 		}
 
 		for _, cause := range slices.Sorted(maps.Keys(failedRuns)) {

@@ -129,23 +129,39 @@ func (c *cluster) settle() time.Duration {
 // measureCPU reports the members' mean CPU time per operation, including the background work that
 // follows.
 func (c *cluster) measureCPU(measure string, count, clients int, operation func(i int)) {
-	c.settle()
-	before := c.cpuTime()
-	c.parallel(count, clients, operation)
-	c.report(row{measure, "CPU ms"}, milliseconds(c.settle()-before)/float64(count))
+	c.report(row{measure, "CPU ms"}, milliseconds(c.parallelInSlices(count, clients, operation).cpu)/float64(count))
+}
+
+// measureBurst works like measureCPU with one client, but in a single slice. Pauses would give the
+// members time to reclaim space.
+func (c *cluster) measureBurst(measure string, count int, operation func(i int)) {
+	total := c.inSlices(1, func(int) { c.parallel(count, 1, operation) })
+	c.report(row{measure, "CPU ms"}, milliseconds(total.cpu)/float64(count))
 }
 
 // measureRequests works like measureCPU, but also reports the throughput and the latency.
 func (c *cluster) measureRequests(measure string, count, clients int, request func(i int)) {
-	starts, latencies := make([]time.Time, count), make([]float64, count)
-	c.measureCPU(measure, count, clients, func(i int) {
-		starts[i] = time.Now()
+	latencies := make([]float64, count)
+	total := c.parallelInSlices(count, clients, func(i int) {
+		start := time.Now()
 		request(i)
-		latencies[i] = milliseconds(time.Since(starts[i]))
+		latencies[i] = milliseconds(time.Since(start))
 	})
+	c.reportRequests(measure, total, latencies)
+}
 
-	elapsed := slices.MaxFunc(starts, time.Time.Compare).Sub(slices.MinFunc(starts, time.Time.Compare))
-	c.report(row{measure, "1/s"}, float64(count)/elapsed.Seconds())
+// reportRequests takes the latency of each request, in milliseconds.
+func (c *cluster) reportRequests(measure string, total usage, latencies []float64) {
+	count := float64(len(latencies))
+	c.report(row{measure, "CPU ms"}, milliseconds(total.cpu)/count)
+	// With enough cores, this thread limits the rate. etcd's goroutines move between threads, so
+	// its threads say nothing about its limit.
+	busiestThread := math.NaN()
+	if !c.server.isBaseline {
+		busiestThread = milliseconds(total.busiestThread) / count
+	}
+	c.report(row{measure, "CPU ms of the busiest thread"}, busiestThread)
+	c.report(row{measure, "1/s"}, count/total.elapsed.Seconds())
 	c.report(row{measure, "p50 ms"}, quantile(latencies, 0.5))
 	c.report(row{measure, "p99 ms"}, quantile(latencies, 0.99))
 }

@@ -24,6 +24,7 @@ type workload struct {
 
 var workloads = []workload{
 	{"requests", 20_000, requests, nil},
+	{"steady", 10, steady, []string{"--client-cert-auth"}},
 	{"tls", 20_000, putAndGet, []string{"--auto-tls"}},
 	{"connections", 300, connectAndList, nil},
 	{"tls-connections", 300, connectAndList, []string{"--auto-tls"}},
@@ -386,7 +387,7 @@ func largeValues(c *cluster, puts int) {
 	ticks := time.Tick(20 * time.Millisecond)
 	c.measurePeak("peak of all files", c.diskBytes, func() {
 		c.measurePeak("peak of the store files, quota 128 MiB", c.storeBytes, func() {
-			c.measureCPU("put of 1 MiB", puts, 1, func(i int) {
+			c.measureBurst("put of 1 MiB", puts, func(i int) {
 				<-ticks
 				must(c.Put(c.ctx, key("/large/", i%keys), randomValue(mebibyte)))
 				if i%keys == keys-1 {
