@@ -604,11 +604,17 @@ fn closing_a_view_rewrites_no_files() {
 }
 
 #[test]
-fn hash_kv_scans_an_uncompacted_history_once() {
+fn hash_kv_scans_the_history_once() {
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..100, b"value");
         let (_, cost) = engine.measure(|| store.reader.hash_kv(0).unwrap());
         assert_eq!(cost.rows, 100);
+
+        store.compact_at(store.reader.revision());
+        store.put_all("key", 0..100, b"value");
+        let (_, cost) = engine.measure(|| store.reader.hash_kv(0).unwrap());
+        // Only the record at the compact revision is read twice.
+        assert_eq!(cost.rows, 201);
     });
 }
 

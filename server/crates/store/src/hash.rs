@@ -18,7 +18,7 @@ use metastore_revision_model::{Revision, RevisionRecord};
 
 use crate::encoding;
 use crate::engine::{EngineError, ReadView, Table, break_if};
-use crate::revision_set::{RevisionList, RevisionSet};
+use crate::revision_set::RevisionList;
 
 const BUCKET_NAME: &[u8] = b"key";
 
@@ -76,38 +76,47 @@ pub(crate) fn hash_at(
         return Ok(initial_hash);
     }
 
-    let superseded = find_superseded(history, revision, compact_revision, finished_revision)?;
+    // The later records show which of the compacted ones count, so they are read first, but their
+    // checksum is appended last.
+    let mut later_hash = 0;
+    let mut later_bytes = 0;
+    let mut finder = SupersededFinder::new(revision, compact_revision);
+    let from = Revision::new(finished_revision.min(compact_revision).max(0), 0);
+    let to = Revision::new(revision, i64::MAX);
+    history.for_each(from, to, |at, tombstone, record| {
+        if at.main > compact_revision.max(0) {
+            later_bytes += append(&mut later_hash, at, tombstone, &record);
+        }
+        finder.add(at, tombstone, &record)
+    })?;
+
+    let at_compaction = finder.at_compaction.into_set();
+    let at_revision = finder.at_revision.into_set();
     let mut filtered_hash = initial_hash;
     let mut unfiltered_hash = initial_hash;
-    let mut any_live = superseded.live_after_compaction > 0
-        || (purpose == HashPurpose::Compaction && superseded.ends_with_tombstone);
+    let mut any_live = finder.live_after_compaction > 0
+        || (purpose == HashPurpose::Compaction && finder.ends_with_tombstone);
     let to = Revision::new(compact_revision.max(0), i64::MAX);
     history.for_each(Revision::NONE, to, |at, tombstone, record| {
-        if tombstone || superseded.at_compaction.contains(at) {
+        if tombstone || at_compaction.contains(at) {
             return Ok(());
         }
         if !any_live {
             append(&mut unfiltered_hash, at, false, &record);
         }
-        if !superseded.at_revision.contains(at) {
+        if !at_revision.contains(at) {
             append(&mut filtered_hash, at, false, &record);
             any_live = true;
         }
         Ok(())
     })?;
 
-    let mut hash = if any_live {
+    let hash = if any_live {
         filtered_hash
     } else {
         unfiltered_hash
     };
-    let from = Revision::new(compact_revision.max(0) + 1, 0);
-    let to = Revision::new(revision, i64::MAX);
-    history.for_each(from, to, |at, tombstone, record| {
-        append(&mut hash, at, tombstone, &record);
-        Ok(())
-    })?;
-    Ok(hash)
+    Ok(crc32c::crc32c_combine(hash, later_hash, later_bytes))
 }
 
 /// Hashes everything that clients can change. Stable across restarts, and equal on members whose
@@ -130,69 +139,75 @@ pub(crate) fn hash_all(history: History<'_>, revision: i64) -> Result<u32, Engin
     Ok(hash)
 }
 
-/// The records at or below the compact revision that have been superseded.
+/// Finds the records at or below the compact revision that have been superseded.
 #[derive(Default)]
-struct SupersededRecords {
+struct SupersededFinder {
+    /// The hashed revision.
+    revision: i64,
+    compact_revision: i64,
     /// Superseded at or below the compact revision, but possibly not garbage-collected yet.
-    at_compaction: RevisionSet,
+    at_compaction: RevisionList,
     /// Superseded after the compact revision.
-    at_revision: RevisionSet,
+    at_revision: RevisionList,
     /// Keys written after the compact revision that count as live at the hashed revision.
     live_after_compaction: i64,
     /// The hashed revision deleted a key.
     ends_with_tombstone: bool,
 }
 
-fn find_superseded(
-    history: History<'_>,
-    revision: i64,
-    compact_revision: i64,
-    finished_revision: i64,
-) -> Result<SupersededRecords, EngineError> {
-    let mut records = SupersededRecords::default();
-    if compact_revision <= 0 {
-        // No record is at or below the compact revision, so skip this extra pass over the history.
-        return Ok(records);
+impl SupersededFinder {
+    fn new(revision: i64, compact_revision: i64) -> Self {
+        Self {
+            revision,
+            compact_revision,
+            ..Self::default()
+        }
     }
 
-    let (mut at_compaction, mut at_revision) = <(RevisionList, RevisionList)>::default();
-    let from = Revision::new(finished_revision.max(0), 0);
-    let to = Revision::new(revision, i64::MAX);
-    history.for_each(from, to, |at, tombstone, record| {
+    /// Takes each record from the last finished compaction up to the hashed revision.
+    fn add(
+        &mut self,
+        at: Revision,
+        tombstone: bool,
+        record: &RevisionRecord,
+    ) -> Result<(), EngineError> {
+        if self.compact_revision <= 0 {
+            // No record is at or below the compact revision.
+            return Ok(());
+        }
         let previous = record.previous;
-        if at.main <= compact_revision {
+        if at.main <= self.compact_revision {
             if !previous.is_none() {
-                at_compaction.push(previous);
+                self.at_compaction.push(previous);
             }
             return Ok(());
         }
 
-        records.ends_with_tombstone |= tombstone && at.main == revision;
+        self.ends_with_tombstone |= tombstone && at.main == self.revision;
         let created = !tombstone && encoding::fields(&record.key_value)?.version == 1;
         // etcd treats a key deleted at the hashed revision as deleted, even if the same revision
         // recreates it.
-        let recreated = created && previous.main == revision;
+        let recreated = created && previous.main == self.revision;
         if !tombstone && !recreated {
-            records.live_after_compaction += 1;
+            self.live_after_compaction += 1;
         }
 
-        if previous.main > compact_revision {
+        if previous.main > self.compact_revision {
             // The record before a creation is a tombstone, which was not live.
-            records.live_after_compaction -= i64::from(!created);
+            self.live_after_compaction -= i64::from(!created);
         } else if !previous.is_none() {
-            at_revision.push(previous);
+            self.at_revision.push(previous);
         }
         Ok(())
-    })?;
-
-    records.at_compaction = at_compaction.into_set();
-    records.at_revision = at_revision.into_set();
-    Ok(records)
+    }
 }
 
-fn append(hash: &mut u32, at: Revision, tombstone: bool, record: &RevisionRecord) {
-    *hash = crc32c::crc32c_append(*hash, at.to_key(tombstone).as_bytes());
+/// Returns the number of bytes that it has appended.
+fn append(hash: &mut u32, at: Revision, tombstone: bool, record: &RevisionRecord) -> usize {
+    let key = at.to_key(tombstone);
+    *hash = crc32c::crc32c_append(*hash, &key);
     *hash = crc32c::crc32c_append(*hash, &record.key_value.0);
+    key.len() + record.key_value.0.len()
 }
 
 #[cfg(test)]
