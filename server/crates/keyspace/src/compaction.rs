@@ -12,9 +12,6 @@ use metastore_telemetry::metrics::METRICS;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
-/// Each batch of deletions (`--compaction-batch-limit`), and the sleep after it, is split into this
-/// many steps. A put waits for at most one step.
-const STEPS_PER_BATCH: usize = 10;
 /// The delay after a step has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How many recent compaction hashes are retained; etcd's `hashStorageMaxSize`.
@@ -134,15 +131,12 @@ impl Compaction {
         sleep_interval: Duration,
         on_error: impl Fn(EngineError),
     ) {
-        let step_revisions = batch_revisions.div_ceil(STEPS_PER_BATCH);
-        let sleep_interval = sleep_interval / STEPS_PER_BATCH as u32;
-
         // Resume a compaction that a crash interrupted.
         self.wake();
         while self.wait(None) {
             let started = Instant::now();
             let finished_before = reader().finished_compact_revision();
-            for step in 1_usize.. {
+            loop {
                 let step_started = Instant::now();
                 let reader = reader();
 
@@ -150,7 +144,7 @@ impl Compaction {
                 // newer compaction that has not been hashed yet.
                 let max_revision = reader.compact_revision();
                 let hash_result = self.hash_up_to(&reader, max_revision);
-                let delete = || reader.collect_garbage_step_up_to(max_revision, step_revisions);
+                let delete = || reader.collect_garbage_step_up_to(max_revision, batch_revisions);
                 let has_more = match hash_result.and_then(|()| delete()) {
                     Ok(has_more) => has_more,
                     Err(error) => {
@@ -165,9 +159,7 @@ impl Compaction {
                 METRICS
                     .compaction_pause_milliseconds
                     .observe(step_started.elapsed().as_millis() as f64);
-                if !has_more || step.is_multiple_of(STEPS_PER_BATCH) {
-                    update_size();
-                }
+                update_size();
 
                 if !has_more {
                     METRICS

@@ -43,6 +43,8 @@ struct CountingEngine {
     record_bytes: AtomicUsize,
     seeks: AtomicUsize,
     batch_rows_max: AtomicUsize,
+    /// How many more writes succeed.
+    writes_left: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -51,7 +53,7 @@ struct ReadCost {
     record_bytes: usize,
     /// How many of the rows needed a seek in the history index.
     seeks: usize,
-    /// The most rows and ranges that one write changed in the auxiliary tables.
+    /// The most rows and ranges in one write, apart from new records and `latest`.
     batch_rows_max: usize,
 }
 
@@ -178,7 +180,10 @@ impl Engine for CountingEngine {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
-        let rows = batch.rows.len() + batch.delete_ranges.len();
+        if self.writes_left.fetch_sub(1, Ordering::Relaxed) == 0 {
+            return Err(EngineError::Storage("an injected failure".into()));
+        }
+        let rows = batch.rows.len() + batch.delete_ranges.len() + batch.delete_revisions.len();
         self.batch_rows_max.fetch_max(rows, Ordering::Relaxed);
         self.inner.write(batch)
     }
@@ -251,6 +256,7 @@ fn on_engine(inner: SharedEngine, test: impl Fn(&CountingEngine, Store)) {
         record_bytes: 0.into(),
         seeks: 0.into(),
         batch_rows_max: 0.into(),
+        writes_left: usize::MAX.into(),
     });
     test(&engine, Store::open(engine.clone()));
 }
@@ -577,6 +583,51 @@ fn a_compaction_reads_recently_superseded_records_once() {
         let (_, cost) = engine.measure(|| store.compact_at(store.reader.revision()));
         assert!((1000..1100).contains(&cost.rows), "{cost:?}");
     });
+}
+
+#[test]
+fn a_compaction_step_makes_small_writes_and_resumes_after_any_of_them() {
+    // The step deletes 150 index rows and 200 records, and then stores that it has finished.
+    const WRITES: usize = 3 + 4 + 1;
+    for writes in 0..=WRITES {
+        on_both_engines(|engine, mut store| {
+            for _ in 0..2 {
+                store.put_all("key", 0..100, b"value");
+            }
+            store.apply((0..50).map(|number| {
+                Request::DeleteRange(DeleteRangeRequest {
+                    key: put("key", 2 * number, b"").key,
+                    ..DeleteRangeRequest::default()
+                })
+            }));
+            store.put_all("later", 0..1, b"value");
+            store.apply([Request::Compaction(CompactionRequest {
+                revision: store.reader.revision(),
+                physical: false,
+            })]);
+            let hash = store.reader.hash_kv(0).unwrap();
+
+            engine.writes_left.store(writes, Ordering::Relaxed);
+            let (result, cost) = engine.measure(|| store.reader.collect_garbage_step(1000));
+            engine.writes_left.store(usize::MAX, Ordering::Relaxed);
+            assert_eq!(result.ok(), (writes == WRITES).then_some(false));
+            assert!(cost.batch_rows_max <= 65, "{cost:?}");
+            verify(engine, &mut |_| Ok(())).unwrap();
+
+            let reader = Store::open(store.reader.engine()).reader;
+            assert_eq!(reader.hash_kv(0).unwrap(), hash);
+            while reader.collect_garbage_step(1000).unwrap() {}
+            for table in [Table::Versions, Table::DeletedKeys] {
+                assert_eq!(reader.scan_rows(table, b"").unwrap(), []);
+            }
+            let (_, remaining) = engine.measure(|| reader.hash().unwrap());
+            assert_eq!(remaining.rows, 51);
+            assert_eq!(
+                reader.logical_bytes(),
+                remaining.record_bytes as u64 + 51 * 64
+            );
+        });
+    }
 }
 
 #[test]
@@ -1264,6 +1315,22 @@ fn a_step_of_a_compaction_holds_few_long_keys() {
         while step() {}
         let deletions = store.reader.scan_rows(Table::DeletedKeys, b"").unwrap();
         assert_eq!(deletions.len(), 0);
+    });
+}
+
+#[test]
+fn a_step_of_a_compaction_scans_few_large_values() {
+    on_both_engines(|engine, mut store| {
+        store.put_all("key", 0..20, &vec![0; 1 << 20]);
+        store.apply([Request::Compaction(CompactionRequest {
+            revision: store.reader.revision(),
+            physical: false,
+        })]);
+
+        let step = || store.reader.collect_garbage_step(1000).unwrap();
+        let (has_more, cost) = engine.measure(step);
+        assert!(has_more && cost.record_bytes < 18 << 20, "{cost:?}");
+        assert!(!step());
     });
 }
 

@@ -23,6 +23,10 @@ use crate::shared::{GC_PROGRESS_ROW, GcProgress, Shared};
 const READS_PER_DELETE: usize = 10;
 /// The most key bytes in one step. A key can be as large as a request.
 const KEY_BYTES_MAX: usize = 1 << 20;
+/// A step ends after scanning this many bytes of records, so that the thread can stop soon.
+const SCANNED_BYTES_MAX: usize = 16 << 20;
+/// The most rows that one write deletes. A put may have to wait for one such write.
+const WRITE_ROWS_MAX: usize = 64;
 /// How many dead records are loaded at once. Each can be as large as a request.
 const LOADED_RECORDS_MAX: usize = 16;
 
@@ -55,56 +59,75 @@ pub(crate) fn collect_step(
     };
 
     let batch = scan_window(shared, &mut window, batch_revisions.max(1))?;
-    let is_last = batch.next.is_none();
-    let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + batch.bytes;
-    let progress = GcProgress {
-        finished_revision: if is_last {
-            window.to
-        } else {
-            finished_revision
-        },
-        bytes_removed,
-    };
+    let next = batch.next;
+    delete_garbage(shared, batch, &window)?;
+    match next {
+        Some(next) => garbage.window = Some(CompactionWindow { next, ..window }),
+        None => shared
+            .finished_compact_revision
+            .store(window.to, Ordering::Release),
+    }
+    Ok(next.is_some() || shared.compact_revision() > window.to)
+}
 
-    let record_count = batch.dead_records.len();
-    if is_last || !batch.dead_records.is_empty() || !batch.index_rows.is_empty() {
-        let mut rows = batch.index_rows;
-        rows.push((Table::Meta, GC_PROGRESS_ROW, Some(progress.encode())));
+/// Deletes a batch in several small writes. A crash may fall between any two of them. The index
+/// rows go first, because only their records lead the next attempt to them.
+fn delete_garbage(
+    shared: &Shared,
+    batch: GarbageBatch,
+    window: &CompactionWindow,
+) -> Result<(), EngineError> {
+    for rows in batch.index_rows.chunks(WRITE_ROWS_MAX) {
         shared.engine.write(WriteBatch {
-            delete_revisions: batch.dead_records,
-            rows,
+            rows: rows.to_vec(),
             ..WriteBatch::default()
         })?;
-        shared.bytes_removed.store(bytes_removed, Ordering::Relaxed);
-        shared.report_size();
-        shared.counters.count_collected(record_count);
     }
+    for records in batch.dead_records.chunks(WRITE_ROWS_MAX) {
+        delete_records(shared, records, window.from)?;
+    }
+    if batch.next.is_none() {
+        delete_records(shared, &[], window.to)?;
+    }
+    Ok(())
+}
 
-    match batch.next {
-        Some(next) => garbage.window = Some(CompactionWindow { next, ..window }),
-        None => {
-            shared
-                .finished_compact_revision
-                .store(progress.finished_revision, Ordering::Release);
-        }
-    }
-    Ok(!is_last || shared.compact_revision() > progress.finished_revision)
+/// Deletes records, and stores the progress in the same write.
+fn delete_records(
+    shared: &Shared,
+    records: &[(Revision, i64)],
+    finished_revision: i64,
+) -> Result<(), EngineError> {
+    let bytes: i64 = records.iter().map(|(_, bytes)| bytes).sum();
+    let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + bytes;
+    let progress = GcProgress {
+        finished_revision,
+        bytes_removed,
+    };
+    shared.engine.write(WriteBatch {
+        delete_revisions: records.iter().map(|(revision, _)| *revision).collect(),
+        rows: vec![(Table::Meta, GC_PROGRESS_ROW, Some(progress.encode()))],
+        ..WriteBatch::default()
+    })?;
+    shared.bytes_removed.store(bytes_removed, Ordering::Relaxed);
+    shared.report_size();
+    shared.counters.count_collected(records.len());
+    Ok(())
 }
 
 #[derive(Default)]
 struct GarbageBatch {
-    dead_records: Vec<Revision>,
+    /// The records to delete, with their logical sizes.
+    dead_records: Vec<(Revision, i64)>,
     /// The history index rows of the scanned changes, to be deleted.
     index_rows: Vec<(Table, Bytes, Option<Bytes>)>,
-    bytes: i64,
     /// Where the next step begins; `None` at the end of the window.
     next: Option<Revision>,
 }
 
 impl GarbageBatch {
     fn add_dead(&mut self, revision: Revision, bytes: i64) {
-        self.bytes += bytes;
-        self.dead_records.push(revision);
+        self.dead_records.push((revision, bytes));
     }
 }
 
@@ -117,6 +140,7 @@ fn scan_window(
     let mut superseded = Vec::new();
     let mut record_count = 0;
     let mut key_bytes = 0;
+    let mut scanned_bytes = 0;
     let mut failure = None;
     let to = Revision::new(window.to, i64::MAX);
 
@@ -127,11 +151,13 @@ fn scan_window(
             if dead_records >= dead_max
                 || record_count == dead_max.saturating_mul(READS_PER_DELETE)
                 || key_bytes >= KEY_BYTES_MAX
+                || scanned_bytes >= SCANNED_BYTES_MAX
             {
                 batch.next = Some(revision);
                 return ControlFlow::Break(());
             }
             record_count += 1;
+            scanned_bytes += record.key_value.0.len();
 
             if !tombstone {
                 window.sizes.push(revision, &record);
@@ -177,7 +203,7 @@ fn scan_window(
         }
     }
 
-    // A memtable inserts sorted rows faster.
+    // A record must not outlive its successor, and a memtable inserts sorted rows faster.
     batch.dead_records.sort_unstable();
     batch.index_rows.sort_unstable();
     Ok(batch)
