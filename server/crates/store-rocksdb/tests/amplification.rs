@@ -827,6 +827,37 @@ fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints(
 }
 
 #[test]
+fn spilled_deletions_are_counted_without_being_read_again_unless_the_counts_are_wrong() {
+    const KEYS: usize = 1000;
+    on_rocksdb(|engine, mut store| {
+        let prefix = "k".repeat(4000);
+        store.put_all("other", 0..10, b"");
+        store.put_all(&prefix, 0..KEYS, b"");
+        let (committed, cost) = engine.measure(|| store.delete_prefix(&prefix));
+        assert!(committed.events[0].omitted.is_some() && !committed.counts_rebuilt);
+        assert_eq!(
+            (cost.record_bytes, store.reader.key_count().unwrap()),
+            (0, 10)
+        );
+
+        // Make the count of the last block too small. Its keys are spilled.
+        store.put_all(&prefix, 0..KEYS, b"");
+        store.apply([]);
+        let mut blocks = store.reader.scan_rows(Table::KeyCounts, b"").unwrap();
+        let (fence, _) = blocks.pop().unwrap();
+        let wrong_count = WriteBatch {
+            rows: vec![(Table::KeyCounts, fence, Some(vec![0; 8].into()))],
+            ..WriteBatch::default()
+        };
+        engine.write(wrong_count).unwrap();
+
+        let mut store = Store::open(store.reader.engine());
+        assert!(store.delete_prefix(&prefix).counts_rebuilt);
+        assert_eq!(verify(engine, &mut |_| Ok(())).unwrap().keys, 10);
+    });
+}
+
+#[test]
 fn a_large_deletion_of_leased_keys_writes_bounded_batches() {
     const KEYS: usize = 3000;
     on_rocksdb(|engine, mut store| {

@@ -66,6 +66,8 @@ pub struct Applier {
     /// engine early.
     deletion_bytes: usize,
     deletion_bytes_max: usize,
+    /// The key counts after the spilled deletions. `None` means that a count was too small.
+    spilled_blocks: BlockChanges,
     /// Negative cache: keys that the prefetch did not find, so that creating them needs no second
     /// lookup.
     negative_cache: HashSet<Bytes>,
@@ -133,6 +135,7 @@ impl Applier {
             key_changes_bytes_max: (options.metadata_cache_bytes / 4).min(KEY_CHANGES_BYTES_MAX),
             deletion_bytes: 0,
             deletion_bytes_max: options.deletion_bytes_max,
+            spilled_blocks: BlockChanges::new(),
             negative_cache: HashSet::new(),
             prev_kv_bytes: 0,
             prev_kv_bytes_max: 0,
@@ -360,11 +363,11 @@ impl Applier {
         self.prev_kv_bytes = 0;
         self.op_counts.publish(&self.shared.counters);
 
-        let changes = match self.block_changes()? {
+        let changes = match self.block_changes() {
             Some(changes) => changes,
             None => {
                 self.rebuild_key_counts()?;
-                self.block_changes()?.ok_or_else(|| {
+                self.block_changes().ok_or_else(|| {
                     EngineError::Corrupt("the key counts are inconsistent even after a rebuild: a key being deleted is not in the store".to_owned())
                 })?
             }
@@ -406,31 +409,20 @@ impl Applier {
     }
 
     /// The updated per-block key counts, or `None` if the existing counts are inconsistent.
-    fn block_changes(&self) -> Result<Option<BlockChanges>, EngineError> {
+    fn block_changes(&mut self) -> Option<BlockChanges> {
         let counts = self.shared.counts.read();
-        let mut changes = BlockChanges::new();
-        let mut is_valid = true;
-        if self.overlay.has_spilled {
-            spill::scan(
-                &*self.shared.engine,
-                self.overlay.committed_revision,
-                i64::MAX,
-                |key, _, _| {
-                    is_valid &= counts.count_change(&mut changes, &key, false);
-                    Ok(())
-                },
-            )?;
-        }
+        let mut changes = std::mem::take(&mut self.spilled_blocks);
+        let mut is_valid = changes.values().all(Option::is_some);
         for (key, changed) in &self.overlay.keys {
             let is_live = !changed.row.tombstone;
             if is_live != changed.was_live {
                 is_valid &= counts.count_change(&mut changes, key, is_live);
             }
         }
-        Ok(is_valid.then(|| {
+        is_valid.then(|| {
             counts.merge_small_blocks(&mut changes);
             changes
-        }))
+        })
     }
 
     fn store_blocks(&mut self, changes: &BlockChanges) {
@@ -455,6 +447,9 @@ impl Applier {
             i64::MAX,
             |key, _, _| {
                 let (fence, count) = rebuilt_counts.block_of(&key);
+                self.spilled_blocks
+                    .entry(fence.clone())
+                    .or_insert(Some(count));
                 rebuilt_counts.set(fence.clone(), count + 1);
                 Ok(())
             },

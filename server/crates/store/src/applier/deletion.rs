@@ -173,6 +173,12 @@ impl Applier {
                     (lowest.min(first), highest.max(last))
                 });
             write.spilled_bounds = Some((lowest.clone(), highest.clone()));
+            let counts = self.shared.counts.read();
+            for (key, _) in &spilled.latest {
+                counts.count_change(&mut self.spilled_blocks, key, false);
+            }
+            drop(counts);
+
             self.overlay.has_spilled = true;
             self.overlay.last_deletion = write.main();
             self.shared
