@@ -9,5 +9,5 @@ mod record;
 mod revision;
 
 pub use key_range::{KeyRange, RangeEnd, prefix_end, prefix_range};
-pub use record::{LatestRow, RecordError, RevisionRecord};
+pub use record::{LatestRow, RecordError, RecordRef, RevisionRecord};
 pub use revision::{REVISION_KEY_LEN, Revision, RevisionKey, TOMBSTONE_KEY_LEN};

@@ -36,6 +36,15 @@ pub struct RevisionRecord {
     pub key_value: EncodedKeyValue,
 }
 
+/// A [`RevisionRecord`] that borrows its key-value pair.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordRef<'a> {
+    /// See [`RevisionRecord::previous`].
+    pub previous: Revision,
+    /// See [`RevisionRecord::key_value`].
+    pub key_value: &'a [u8],
+}
+
 /// A key's current state. Stored in the `latest` table under the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LatestRow {
@@ -79,21 +88,48 @@ impl RevisionRecord {
     ///
     /// # Errors
     /// [`RecordError`] if the record is corrupt. Do not retry or skip it: report the corruption.
-    pub fn decode(encoded: Bytes) -> Result<Self, RecordError> {
-        let mut rest = encoded;
-        let error = RecordError {
+    pub fn decode(mut encoded: Bytes) -> Result<Self, RecordError> {
+        let RecordRef {
+            previous,
+            key_value,
+        } = RecordRef::decode(&encoded)?;
+        let header_bytes = encoded.len() - key_value.len();
+        encoded.advance(header_bytes);
+        Ok(Self {
+            previous,
+            key_value: EncodedKeyValue(encoded),
+        })
+    }
+}
+
+impl<'a> RecordRef<'a> {
+    /// Decodes a record.
+    ///
+    /// # Errors
+    /// [`RecordError`] if the record is corrupt. Do not retry or skip it: report the corruption.
+    pub fn decode(encoded: &'a [u8]) -> Result<Self, RecordError> {
+        let error = || RecordError {
             what: "revision record",
-            bytes: rest.len(),
+            bytes: encoded.len(),
         };
-        if !rest.has_remaining() || rest.get_u8() != FORMAT {
-            return Err(error);
-        }
-        let mut read_varint = || decode_varint(&mut rest).map_err(|_| error.clone());
+        let Some((&FORMAT, mut rest)) = encoded.split_first() else {
+            return Err(error());
+        };
+        let mut read_varint = || decode_varint(&mut rest).map_err(|_| error());
         let previous = Revision::new(read_varint()? as i64, read_varint()? as i64);
         Ok(Self {
             previous,
-            key_value: EncodedKeyValue(rest),
+            key_value: rest,
         })
+    }
+}
+
+impl From<RecordRef<'_>> for RevisionRecord {
+    fn from(record: RecordRef<'_>) -> Self {
+        Self {
+            previous: record.previous,
+            key_value: EncodedKeyValue(Bytes::copy_from_slice(record.key_value)),
+        }
     }
 }
 

@@ -9,11 +9,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use metastore_revision_model::{
-    KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, Revision, RevisionRecord, prefix_end,
+    KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, RecordRef, Revision, RevisionRecord,
+    prefix_end,
 };
 use metastore_store::engine::{
-    BoxedView, Direction, Engine, EngineError, EngineSize, LatestVisitor, ReadView,
-    RevisionVisitor, Row, RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
+    BorrowedVisitor, BoxedView, Direction, Engine, EngineError, EngineSize, LatestVisitor,
+    ReadView, RevisionVisitor, Row, RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
 };
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
@@ -243,7 +244,7 @@ impl RocksDbEngine {
             .iter()
             .map(|revision| revision_key(*revision))
             .collect();
-        self.multi_get(REVISIONS, &keys, options, decode_revision)
+        self.multi_get(REVISIONS, &keys, options, copy_revision)
     }
 
     /// Visits the rows of a column family in `lower..upper`. Returns false if the scan aborted at
@@ -375,7 +376,7 @@ impl RocksDbEngine {
         from: Revision,
         to: Revision,
         direction: Direction,
-        visit: &mut RevisionVisitor<'_>,
+        mut visit: impl FnMut(Revision, bool, RecordRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), EngineError> {
         // The upper bound is exclusive, so use the last key's successor.
         let mut upper = revision_key(to).to_vec();
@@ -386,7 +387,14 @@ impl RocksDbEngine {
             revision_key(from).to_vec(),
             Some(upper),
             direction,
-            &mut |key, stored| visit_revision(key, stored, visit),
+            &mut |key, stored| {
+                let (revision, _) = Revision::from_key(key).ok_or(RecordError {
+                    what: "revision key",
+                    bytes: key.len(),
+                })?;
+                let (tombstone, record) = decode_revision(stored)?;
+                Ok(visit(revision, tombstone, record))
+            },
         )
         .map(drop)
     }
@@ -593,7 +601,7 @@ impl Engine for RocksDbEngine {
         revision: Revision,
     ) -> Result<Option<(bool, RevisionRecord)>, EngineError> {
         let stored = self.get(REVISIONS, &revision.to_key(false))?;
-        Ok(stored.map(|stored| decode_revision(&stored)).transpose()?)
+        Ok(stored.map(|stored| copy_revision(&stored)).transpose()?)
     }
 
     fn multi_get_revisions(
@@ -609,7 +617,13 @@ impl Engine for RocksDbEngine {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError> {
-        self.scan_history(ScanMode::Latest, from, to, Direction::Forward, visit)
+        self.scan_history(
+            ScanMode::Latest,
+            from,
+            to,
+            Direction::Forward,
+            copying(visit),
+        )
     }
 
     fn scan_revisions_backward(
@@ -618,7 +632,13 @@ impl Engine for RocksDbEngine {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError> {
-        self.scan_history(ScanMode::Latest, from, to, Direction::Backward, visit)
+        self.scan_history(
+            ScanMode::Latest,
+            from,
+            to,
+            Direction::Backward,
+            copying(visit),
+        )
     }
 
     fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -806,6 +826,15 @@ impl ReadView for RocksDbView<'_> {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError> {
+        self.scan_borrowed(from, to, &mut copying(visit))
+    }
+
+    fn scan_borrowed(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut BorrowedVisitor<'_>,
+    ) -> Result<(), EngineError> {
         let mode = ScanMode::Snapshot(&self.snapshot);
         self.engine
             .scan_history(mode, from, to, Direction::Forward, visit)
@@ -839,17 +868,11 @@ impl ReadView for RocksDbView<'_> {
     }
 }
 
-fn visit_revision(
-    key: &[u8],
-    stored: &[u8],
+/// Adapts a visitor that may keep the records.
+fn copying(
     visit: &mut RevisionVisitor<'_>,
-) -> Result<ControlFlow<()>, EngineError> {
-    let (revision, _) = Revision::from_key(key).ok_or(RecordError {
-        what: "revision key",
-        bytes: key.len(),
-    })?;
-    let (tombstone, record) = decode_revision(stored)?;
-    Ok(visit(revision, tombstone, record))
+) -> impl FnMut(Revision, bool, RecordRef<'_>) -> ControlFlow<()> {
+    |revision, tombstone, record| visit(revision, tombstone, record.into())
 }
 
 impl std::fmt::Debug for RocksDbEngine {
@@ -869,7 +892,11 @@ fn decode_latest(stored: &[u8], parts: RowParts) -> Result<LatestRow, RecordErro
     }
 }
 
-fn decode_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError> {
+fn copy_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError> {
+    decode_revision(stored).map(|(tombstone, record)| (tombstone, record.into()))
+}
+
+fn decode_revision(stored: &[u8]) -> Result<(bool, RecordRef<'_>), RecordError> {
     let (tombstone, record) = match stored.split_first() {
         Some((&PUT_TAG, record)) => (false, record),
         Some((&TOMBSTONE_TAG, record)) => (true, record),
@@ -880,8 +907,7 @@ fn decode_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError>
             });
         }
     };
-    let record = RevisionRecord::decode(Bytes::copy_from_slice(record))?;
-    Ok((tombstone, record))
+    Ok((tombstone, RecordRef::decode(record)?))
 }
 
 fn revision_key(revision: Revision) -> [u8; REVISION_KEY_LEN] {

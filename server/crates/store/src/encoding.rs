@@ -72,12 +72,17 @@ fn put_bytes(encoded: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
 
 /// Decodes a stored key-value pair without copying.
 pub(crate) fn fields(encoded: &EncodedKeyValue) -> Result<KeyValueRef<'_>, RecordError> {
+    fields_of(&encoded.0)
+}
+
+/// Like [`fields`], for a borrowed pair.
+pub(crate) fn fields_of(encoded: &[u8]) -> Result<KeyValueRef<'_>, RecordError> {
     let error = || RecordError {
         what: "key-value pair",
-        bytes: encoded.0.len(),
+        bytes: encoded.len(),
     };
     let mut fields = KeyValueRef::default();
-    let mut rest = &encoded.0[..];
+    let mut rest = encoded;
     while let Some((&tag, after)) = rest.split_first() {
         rest = after;
         let number = decode_varint(&mut rest).map_err(|_| error())?;

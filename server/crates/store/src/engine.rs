@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use metastore_proto::RequestError;
 use metastore_revision_model::{
-    KeyRange, LatestRow, RecordError, Revision, RevisionRecord, prefix_end,
+    KeyRange, LatestRow, RecordError, RecordRef, Revision, RevisionRecord, prefix_end,
 };
 
 /// The auxiliary tables: all but `latest` (each live key's newest version) and `revisions` (one
@@ -207,6 +207,8 @@ pub type Row = (Bytes, Bytes);
 pub type LatestVisitor<'a> = dyn FnMut(&[u8], LatestRow) -> ControlFlow<()> + 'a;
 /// Receives the revision, tombstone flag and record in a scan of `revisions`.
 pub type RevisionVisitor<'a> = dyn FnMut(Revision, bool, RevisionRecord) -> ControlFlow<()> + 'a;
+/// Like [`RevisionVisitor`], for records that are only valid during the call.
+pub type BorrowedVisitor<'a> = dyn FnMut(Revision, bool, RecordRef<'_>) -> ControlFlow<()> + 'a;
 /// Receives the key and value in a scan of an auxiliary table.
 pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
@@ -271,6 +273,22 @@ pub trait ReadView {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError>;
+
+    /// Like [`ReadView::scan_revisions_in`], but an engine need not copy the records.
+    fn scan_borrowed(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut BorrowedVisitor<'_>,
+    ) -> Result<(), EngineError> {
+        self.scan_revisions_in(from, to, &mut |revision, tombstone, record| {
+            let record = RecordRef {
+                previous: record.previous,
+                key_value: &record.key_value.0,
+            };
+            visit(revision, tombstone, record)
+        })
+    }
 
     /// Reads several records, in the order of `revisions`. The default scans for each of them.
     fn multi_get_revisions(

@@ -14,7 +14,7 @@
 
 use std::ops::ControlFlow;
 
-use metastore_revision_model::{Revision, RevisionRecord};
+use metastore_revision_model::{RecordRef, Revision};
 
 use crate::encoding;
 use crate::engine::{EngineError, ReadView, Table, break_if};
@@ -44,11 +44,11 @@ impl History<'_> {
         self,
         from: Revision,
         to: Revision,
-        mut visit: impl FnMut(Revision, bool, RevisionRecord) -> Result<(), EngineError>,
+        mut visit: impl FnMut(Revision, bool, RecordRef<'_>) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
         let mut result = Ok(());
         self.view
-            .scan_revisions_in(from, to, &mut |at, tombstone, record| {
+            .scan_borrowed(from, to, &mut |at, tombstone, record| {
                 result = if (self.is_cancelled)() {
                     Err(EngineError::Storage("hashing was cancelled".to_owned()))
                 } else {
@@ -85,9 +85,9 @@ pub(crate) fn hash_at(
     let to = Revision::new(revision, i64::MAX);
     history.for_each(from, to, |at, tombstone, record| {
         if at.main > compact_revision.max(0) {
-            later_bytes += append(&mut later_hash, at, tombstone, &record);
+            later_bytes += append(&mut later_hash, at, tombstone, record);
         }
-        finder.add(at, tombstone, &record)
+        finder.add(at, tombstone, record)
     })?;
 
     let at_compaction = finder.at_compaction.into_set();
@@ -102,10 +102,10 @@ pub(crate) fn hash_at(
             return Ok(());
         }
         if !any_live {
-            append(&mut unfiltered_hash, at, false, &record);
+            append(&mut unfiltered_hash, at, false, record);
         }
         if !at_revision.contains(at) {
-            append(&mut filtered_hash, at, false, &record);
+            append(&mut filtered_hash, at, false, record);
             any_live = true;
         }
         Ok(())
@@ -125,7 +125,7 @@ pub(crate) fn hash_all(history: History<'_>, revision: i64) -> Result<u32, Engin
     let mut hash = crc32c::crc32c(BUCKET_NAME);
     let to = Revision::new(revision, i64::MAX);
     history.for_each(Revision::NONE, to, |at, tombstone, record| {
-        append(&mut hash, at, tombstone, &record);
+        append(&mut hash, at, tombstone, record);
         Ok(())
     })?;
     for table in [Table::Lease, Table::Auth, Table::Members, Table::Alarms] {
@@ -169,7 +169,7 @@ impl SupersededFinder {
         &mut self,
         at: Revision,
         tombstone: bool,
-        record: &RevisionRecord,
+        record: RecordRef<'_>,
     ) -> Result<(), EngineError> {
         if self.compact_revision <= 0 {
             // No record is at or below the compact revision.
@@ -184,7 +184,7 @@ impl SupersededFinder {
         }
 
         self.ends_with_tombstone |= tombstone && at.main == self.revision;
-        let created = !tombstone && encoding::fields(&record.key_value)?.version == 1;
+        let created = !tombstone && encoding::fields_of(record.key_value)?.version == 1;
         // etcd treats a key deleted at the hashed revision as deleted, even if the same revision
         // recreates it.
         let recreated = created && previous.main == self.revision;
@@ -203,11 +203,11 @@ impl SupersededFinder {
 }
 
 /// Returns the number of bytes that it has appended.
-fn append(hash: &mut u32, at: Revision, tombstone: bool, record: &RevisionRecord) -> usize {
+fn append(hash: &mut u32, at: Revision, tombstone: bool, record: RecordRef<'_>) -> usize {
     let key = at.to_key(tombstone);
     *hash = crc32c::crc32c_append(*hash, &key);
-    *hash = crc32c::crc32c_append(*hash, &record.key_value.0);
-    key.len() + record.key_value.0.len()
+    *hash = crc32c::crc32c_append(*hash, record.key_value);
+    key.len() + record.key_value.len()
 }
 
 #[cfg(test)]
