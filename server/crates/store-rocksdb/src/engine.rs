@@ -9,11 +9,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use metastore_revision_model::{
-    KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, Revision, RevisionRecord, prefix_end,
+    KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, RecordRef, Revision, RevisionRecord,
+    prefix_end,
 };
 use metastore_store::engine::{
-    BoxedView, Direction, Engine, EngineError, EngineSize, LatestVisitor, ReadView,
-    RevisionVisitor, Row, RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
+    BorrowedVisitor, BoxedView, Direction, Engine, EngineError, EngineSize, LatestVisitor,
+    ReadView, RevisionVisitor, Row, RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
 };
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
@@ -243,7 +244,7 @@ impl RocksDbEngine {
             .iter()
             .map(|revision| revision_key(*revision))
             .collect();
-        self.multi_get(REVISIONS, &keys, options, decode_revision)
+        self.multi_get(REVISIONS, &keys, options, copy_revision)
     }
 
     /// Visits the rows of a column family in `lower..upper`. Returns false if the scan aborted at
@@ -265,7 +266,7 @@ impl RocksDbEngine {
             let bounds = (&lower[..], upper.as_deref());
             let mut options = ReadOptions::default();
             options.fill_cache(fill_cache && is_first_segment);
-            if !is_first_segment && family == REVISIONS {
+            if !is_first_segment && family == REVISIONS && direction == Direction::Forward {
                 options.set_readahead_size(READ_AHEAD_BYTES);
             }
 
@@ -368,13 +369,14 @@ impl RocksDbEngine {
         Ok(end)
     }
 
-    /// Visits the history records in `from..=to`, ascending.
+    /// Visits the history records in `from..=to`.
     fn scan_history(
         &self,
         mode: ScanMode<'_>,
         from: Revision,
         to: Revision,
-        visit: &mut RevisionVisitor<'_>,
+        direction: Direction,
+        mut visit: impl FnMut(Revision, bool, RecordRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), EngineError> {
         // The upper bound is exclusive, so use the last key's successor.
         let mut upper = revision_key(to).to_vec();
@@ -384,8 +386,15 @@ impl RocksDbEngine {
             REVISIONS,
             revision_key(from).to_vec(),
             Some(upper),
-            Direction::Forward,
-            &mut |key, stored| visit_revision(key, stored, visit),
+            direction,
+            &mut |key, stored| {
+                let (revision, _) = Revision::from_key(key).ok_or(RecordError {
+                    what: "revision key",
+                    bytes: key.len(),
+                })?;
+                let (tombstone, record) = decode_revision(stored)?;
+                Ok(visit(revision, tombstone, record))
+            },
         )
         .map(drop)
     }
@@ -489,6 +498,7 @@ impl RocksDbEngine {
             latest,
             put_revisions,
             delete_revisions,
+            delete_ranges,
             rows,
         } = batch;
         // Each new key-value pair may be written twice: to `revisions` and inline to `latest`.
@@ -524,6 +534,11 @@ impl RocksDbEngine {
             }
         }
 
+        for range in delete_ranges {
+            // The end is exclusive, so use the last key's successor.
+            let end = [&range.last[..], b"\0"].concat();
+            raw_batch.delete_range_cf(self.family(range.table.name()), &range.first[..], &end[..]);
+        }
         for (table, key, row) in rows {
             let family = self.family(table.name());
             match row {
@@ -586,7 +601,7 @@ impl Engine for RocksDbEngine {
         revision: Revision,
     ) -> Result<Option<(bool, RevisionRecord)>, EngineError> {
         let stored = self.get(REVISIONS, &revision.to_key(false))?;
-        Ok(stored.map(|stored| decode_revision(&stored)).transpose()?)
+        Ok(stored.map(|stored| copy_revision(&stored)).transpose()?)
     }
 
     fn multi_get_revisions(
@@ -602,7 +617,28 @@ impl Engine for RocksDbEngine {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError> {
-        self.scan_history(ScanMode::Latest, from, to, visit)
+        self.scan_history(
+            ScanMode::Latest,
+            from,
+            to,
+            Direction::Forward,
+            copying(visit),
+        )
+    }
+
+    fn scan_revisions_backward(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut RevisionVisitor<'_>,
+    ) -> Result<(), EngineError> {
+        self.scan_history(
+            ScanMode::Latest,
+            from,
+            to,
+            Direction::Backward,
+            copying(visit),
+        )
     }
 
     fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -656,17 +692,7 @@ impl Engine for RocksDbEngine {
             )));
         };
 
-        let deleted_keys = batch.latest.iter().filter(|(_, row)| row.is_none());
-        let deleted_keys = SlowRange::from_deletions(LATEST, deleted_keys.map(|(key, _)| &key[..]));
-        let deleted_lease_keys = batch
-            .rows
-            .iter()
-            .filter(|(table, _, row)| *table == Table::LeaseKeys && row.is_none());
-        let deleted_lease_keys = SlowRange::from_deletions(
-            Table::LeaseKeys.name(),
-            deleted_lease_keys.map(|(_, key, _)| &key[..]),
-        );
-
+        let bulk_deletions = SlowRange::from_batch(&batch);
         let batch = self.to_rocksdb_batch(batch);
         let bytes = batch.size_in_bytes() as u64;
         reclaimer.admit_write(bytes)?;
@@ -675,7 +701,7 @@ impl Engine for RocksDbEngine {
             .map_err(self.map_error("writing"))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
 
-        for range in deleted_keys.into_iter().chain(deleted_lease_keys) {
+        for range in bulk_deletions.into_iter().flatten() {
             reclaimer.record_deletions(range, Instant::now());
         }
         Ok(())
@@ -800,8 +826,18 @@ impl ReadView for RocksDbView<'_> {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError> {
+        self.scan_borrowed(from, to, &mut copying(visit))
+    }
+
+    fn scan_borrowed(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut BorrowedVisitor<'_>,
+    ) -> Result<(), EngineError> {
         let mode = ScanMode::Snapshot(&self.snapshot);
-        self.engine.scan_history(mode, from, to, visit)
+        self.engine
+            .scan_history(mode, from, to, Direction::Forward, visit)
     }
 
     fn multi_get_revisions(
@@ -832,17 +868,11 @@ impl ReadView for RocksDbView<'_> {
     }
 }
 
-fn visit_revision(
-    key: &[u8],
-    stored: &[u8],
+/// Adapts a visitor that may keep the records.
+fn copying(
     visit: &mut RevisionVisitor<'_>,
-) -> Result<ControlFlow<()>, EngineError> {
-    let (revision, _) = Revision::from_key(key).ok_or(RecordError {
-        what: "revision key",
-        bytes: key.len(),
-    })?;
-    let (tombstone, record) = decode_revision(stored)?;
-    Ok(visit(revision, tombstone, record))
+) -> impl FnMut(Revision, bool, RecordRef<'_>) -> ControlFlow<()> {
+    |revision, tombstone, record| visit(revision, tombstone, record.into())
 }
 
 impl std::fmt::Debug for RocksDbEngine {
@@ -862,7 +892,11 @@ fn decode_latest(stored: &[u8], parts: RowParts) -> Result<LatestRow, RecordErro
     }
 }
 
-fn decode_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError> {
+fn copy_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError> {
+    decode_revision(stored).map(|(tombstone, record)| (tombstone, record.into()))
+}
+
+fn decode_revision(stored: &[u8]) -> Result<(bool, RecordRef<'_>), RecordError> {
     let (tombstone, record) = match stored.split_first() {
         Some((&PUT_TAG, record)) => (false, record),
         Some((&TOMBSTONE_TAG, record)) => (true, record),
@@ -873,8 +907,7 @@ fn decode_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError>
             });
         }
     };
-    let record = RevisionRecord::decode(Bytes::copy_from_slice(record))?;
-    Ok((tombstone, record))
+    Ok((tombstone, RecordRef::decode(record)?))
 }
 
 fn revision_key(revision: Revision) -> [u8; REVISION_KEY_LEN] {

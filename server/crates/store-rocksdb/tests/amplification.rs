@@ -18,8 +18,8 @@ use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest, request_op,
 };
-use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
+use metastore_proto::internal::{Command, LeaseRevokeCommand};
 use metastore_proto::{LeaseId, Term};
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 use metastore_store::ReadBudget;
@@ -28,7 +28,7 @@ use metastore_store::engine::{
     RevisionVisitor, Row, RowParts, RowVisitor, Table, ViewVisitor, WriteBatch,
 };
 use metastore_store::export::scan_history;
-use metastore_store::{MemoryEngine, SharedEngine};
+use metastore_store::{CommandResponse, MemoryEngine, SharedEngine, verify};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::properties::ESTIMATE_TABLE_READERS_MEM;
@@ -41,12 +41,20 @@ struct CountingEngine {
     inner: SharedEngine,
     rows: AtomicUsize,
     record_bytes: AtomicUsize,
+    seeks: AtomicUsize,
+    batch_rows_max: AtomicUsize,
+    /// How many more writes succeed.
+    writes_left: AtomicUsize,
 }
 
 #[derive(Debug)]
 struct ReadCost {
     rows: usize,
     record_bytes: usize,
+    /// How many of the rows needed a seek in the history index.
+    seeks: usize,
+    /// The most rows and ranges in one write, apart from new records and `latest`.
+    batch_rows_max: usize,
 }
 
 impl CountingEngine {
@@ -64,6 +72,8 @@ impl CountingEngine {
         let take_cost = || ReadCost {
             rows: self.rows.swap(0, Ordering::Relaxed),
             record_bytes: self.record_bytes.swap(0, Ordering::Relaxed),
+            seeks: self.seeks.swap(0, Ordering::Relaxed),
+            batch_rows_max: self.batch_rows_max.swap(0, Ordering::Relaxed),
         };
         take_cost();
         (action(), take_cost())
@@ -114,6 +124,19 @@ impl Engine for CountingEngine {
             })
     }
 
+    fn scan_revisions_backward(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut RevisionVisitor<'_>,
+    ) -> Result<()> {
+        self.inner
+            .scan_revisions_backward(from, to, &mut |revision, tombstone, record| {
+                self.count_record(&record);
+                visit(revision, tombstone, record)
+            })
+    }
+
     fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
         self.count(1);
         self.inner.get_row(table, key)
@@ -136,6 +159,7 @@ impl Engine for CountingEngine {
 
     fn seek_rows(&self, table: Table, keys: &[Bytes]) -> Result<Vec<Option<Row>>> {
         self.count(keys.len());
+        self.seeks.fetch_add(keys.len(), Ordering::Relaxed);
         self.inner.seek_rows(table, keys)
     }
 
@@ -156,6 +180,11 @@ impl Engine for CountingEngine {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
+        if self.writes_left.fetch_sub(1, Ordering::Relaxed) == 0 {
+            return Err(EngineError::Storage("an injected failure".into()));
+        }
+        let rows = batch.rows.len() + batch.delete_ranges.len() + batch.delete_revisions.len();
+        self.batch_rows_max.fetch_max(rows, Ordering::Relaxed);
         self.inner.write(batch)
     }
 
@@ -210,16 +239,26 @@ fn rocksdb(directory: &Path) -> SharedEngine {
 }
 
 fn on_both_engines(test: impl Fn(&CountingEngine, Store)) {
+    on_engine(Arc::new(MemoryEngine::new()), &test);
+    on_rocksdb(test);
+}
+
+fn on_rocksdb(test: impl Fn(&CountingEngine, Store)) {
     let directory = tempfile::tempdir().unwrap();
-    for inner in [Arc::new(MemoryEngine::new()), rocksdb(directory.path())] {
-        println!("on RocksDB: {}", inner.is_persistent());
-        let engine = Arc::new(CountingEngine {
-            inner,
-            rows: 0.into(),
-            record_bytes: 0.into(),
-        });
-        test(&engine, Store::open(engine.clone()));
-    }
+    on_engine(rocksdb(directory.path()), test);
+}
+
+fn on_engine(inner: SharedEngine, test: impl Fn(&CountingEngine, Store)) {
+    println!("on RocksDB: {}", inner.is_persistent());
+    let engine = Arc::new(CountingEngine {
+        inner,
+        rows: 0.into(),
+        record_bytes: 0.into(),
+        seeks: 0.into(),
+        batch_rows_max: 0.into(),
+        writes_left: usize::MAX.into(),
+    });
+    test(&engine, Store::open(engine.clone()));
 }
 
 /// How much one of RocksDB's thread-local perf counters grows during `action`.
@@ -436,6 +475,62 @@ fn a_key_that_was_overwritten_once_needs_no_seek() {
 }
 
 #[test]
+fn a_list_of_often_rewritten_keys_reads_each_old_record_once_and_seeks_only_for_stragglers() {
+    const KEYS: usize = 2000;
+    on_rocksdb(|engine, mut store| {
+        store.put_all("key", 0..1, b"old");
+        store.put_all("other", 0..KEYS, b"");
+        store.put_all("key", 1..KEYS, b"old");
+        let historical = RangeRequest {
+            revision: store.reader.revision(),
+            ..list("key")
+        };
+        let expected = store.reader.range(&historical).unwrap().kvs;
+        for _ in 0..2 {
+            store.put_all("key", 0..KEYS, b"new");
+        }
+
+        let (response, cost) = engine.measure(|| store.reader.range(&historical).unwrap());
+        assert_eq!(response.kvs, expected);
+        assert!(cost.seeks == 1 && cost.rows < 2 * KEYS + 20, "{cost:?}");
+
+        // One more key than the limit shows whether there are more.
+        for (limit, seeks) in [(126, 127), (127, 0)] {
+            let page = RangeRequest {
+                key: put("key", KEYS - 128, b"").key,
+                limit,
+                ..historical.clone()
+            };
+            let (_, cost) = engine.measure(|| store.reader.range(&page).unwrap());
+            assert!(cost.seeks == seeks && cost.rows < 520, "{cost:?}");
+        }
+    });
+}
+
+#[test]
+fn a_list_at_an_old_revision_reads_little_of_the_history_of_other_keys() {
+    const KEYS: usize = 200;
+    on_rocksdb(|engine, mut store| {
+        for (records, value_bytes) in [(1000, 0), (10, 64 << 10)] {
+            store.put_all("key", 0..KEYS, b"old");
+            store.put_all("other", 0..records, &vec![0; value_bytes]);
+            let historical = RangeRequest {
+                revision: store.reader.revision(),
+                keys_only: true,
+                ..list("key")
+            };
+            for _ in 0..2 {
+                store.put_all("key", 0..KEYS, b"new");
+            }
+
+            let (_, cost) = engine.measure(|| store.reader.range(&historical).unwrap());
+            assert!(cost.rows <= 2 * KEYS + KEYS / 2, "{cost:?}");
+            assert!(cost.record_bytes < 65 << 10, "{cost:?}");
+        }
+    });
+}
+
+#[test]
 fn the_count_at_an_old_revision_reads_neither_the_range_nor_the_history() {
     const KEYS: usize = 3000;
     on_both_engines(|engine, mut store| {
@@ -491,6 +586,51 @@ fn a_compaction_reads_recently_superseded_records_once() {
 }
 
 #[test]
+fn a_compaction_step_makes_small_writes_and_resumes_after_any_of_them() {
+    // The step deletes 150 index rows and 200 records, and then stores that it has finished.
+    const WRITES: usize = 3 + 4 + 1;
+    for writes in 0..=WRITES {
+        on_both_engines(|engine, mut store| {
+            for _ in 0..2 {
+                store.put_all("key", 0..100, b"value");
+            }
+            store.apply((0..50).map(|number| {
+                Request::DeleteRange(DeleteRangeRequest {
+                    key: put("key", 2 * number, b"").key,
+                    ..DeleteRangeRequest::default()
+                })
+            }));
+            store.put_all("later", 0..1, b"value");
+            store.apply([Request::Compaction(CompactionRequest {
+                revision: store.reader.revision(),
+                physical: false,
+            })]);
+            let hash = store.reader.hash_kv(0).unwrap();
+
+            engine.writes_left.store(writes, Ordering::Relaxed);
+            let (result, cost) = engine.measure(|| store.reader.collect_garbage_step(1000));
+            engine.writes_left.store(usize::MAX, Ordering::Relaxed);
+            assert_eq!(result.ok(), (writes == WRITES).then_some(false));
+            assert!(cost.batch_rows_max <= 65, "{cost:?}");
+            verify(engine, &mut |_| Ok(())).unwrap();
+
+            let reader = Store::open(store.reader.engine()).reader;
+            assert_eq!(reader.hash_kv(0).unwrap(), hash);
+            while reader.collect_garbage_step(1000).unwrap() {}
+            for table in [Table::Versions, Table::DeletedKeys] {
+                assert_eq!(reader.scan_rows(table, b"").unwrap(), []);
+            }
+            let (_, remaining) = engine.measure(|| reader.hash().unwrap());
+            assert_eq!(remaining.rows, 51);
+            assert_eq!(
+                reader.logical_bytes(),
+                remaining.record_bytes as u64 + 51 * 64
+            );
+        });
+    }
+}
+
+#[test]
 fn closing_a_view_rewrites_no_files() {
     let directory = tempfile::tempdir().unwrap();
     let engine = rocksdb(directory.path());
@@ -515,11 +655,17 @@ fn closing_a_view_rewrites_no_files() {
 }
 
 #[test]
-fn hash_kv_scans_an_uncompacted_history_once() {
+fn hash_kv_scans_the_history_once() {
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..100, b"value");
         let (_, cost) = engine.measure(|| store.reader.hash_kv(0).unwrap());
         assert_eq!(cost.rows, 100);
+
+        store.compact_at(store.reader.revision());
+        store.put_all("key", 0..100, b"value");
+        let (_, cost) = engine.measure(|| store.reader.hash_kv(0).unwrap());
+        // Only the record at the compact revision is read twice.
+        assert_eq!(cost.rows, 201);
     });
 }
 
@@ -678,6 +824,136 @@ fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints(
     );
     assert_eq!(state(&copy), state(&store));
     assert_eq!(state(&Store::open(engine)), state(&store));
+}
+
+#[test]
+fn spilled_deletions_are_counted_without_being_read_again_unless_the_counts_are_wrong() {
+    const KEYS: usize = 1000;
+    on_rocksdb(|engine, mut store| {
+        let prefix = "k".repeat(4000);
+        store.put_all("other", 0..10, b"");
+        store.put_all(&prefix, 0..KEYS, b"");
+        let (committed, cost) = engine.measure(|| store.delete_prefix(&prefix));
+        assert!(committed.events[0].omitted.is_some() && !committed.counts_rebuilt);
+        assert_eq!(
+            (cost.record_bytes, store.reader.key_count().unwrap()),
+            (0, 10)
+        );
+
+        // Make the count of the last block too small. Its keys are spilled.
+        store.put_all(&prefix, 0..KEYS, b"");
+        store.apply([]);
+        let mut blocks = store.reader.scan_rows(Table::KeyCounts, b"").unwrap();
+        let (fence, _) = blocks.pop().unwrap();
+        let wrong_count = WriteBatch {
+            rows: vec![(Table::KeyCounts, fence, Some(vec![0; 8].into()))],
+            ..WriteBatch::default()
+        };
+        engine.write(wrong_count).unwrap();
+
+        let mut store = Store::open(store.reader.engine());
+        assert!(store.delete_prefix(&prefix).counts_rebuilt);
+        assert_eq!(verify(engine, &mut |_| Ok(())).unwrap().keys, 10);
+    });
+}
+
+#[test]
+fn a_large_deletion_of_leased_keys_writes_bounded_batches() {
+    const KEYS: usize = 3000;
+    on_rocksdb(|engine, mut store| {
+        // About 500 deletions of such keys fit in memory, and 130 in a chunk.
+        let prefix = "k".repeat(4000);
+        let RangeRequest { key, range_end, .. } = list(&prefix);
+        let delete = Request::DeleteRange(DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: false,
+        });
+        let revoke = Request::LeaseRevoke(LeaseRevokeCommand {
+            id: 1,
+            expired_in_term: 0,
+        });
+        store.apply([1, 2, 3].map(|id| Request::LeaseGrant(LeaseGrantRequest { id, ttl: 100 })));
+
+        for (request, leases) in [(delete, 3), (revoke, 1)] {
+            store.apply((0..KEYS).map(|number| {
+                Request::Put(PutRequest {
+                    lease: 1 + number as i64 % leases,
+                    ..put(&prefix, number, b"")
+                })
+            }));
+            let (_, cost) = engine.measure(|| store.apply([request]));
+            assert!(cost.batch_rows_max < 1200, "{cost:?}");
+            assert_eq!(store.reader.key_count().unwrap(), 0);
+            assert!(
+                store
+                    .reader
+                    .scan_rows(Table::LeaseKeys, b"")
+                    .unwrap()
+                    .is_empty()
+            );
+        }
+    });
+}
+
+#[test]
+fn a_lease_that_is_revoked_after_spilled_deletions_loses_exactly_its_remaining_keys() {
+    const KEYS: usize = 1000;
+    on_rocksdb(|engine, mut store| {
+        let prefix = "k".repeat(4000);
+        let key = |number| put(&prefix, number, b"").key;
+        let attach = |number| {
+            Request::Put(PutRequest {
+                lease: 1,
+                ..put(&prefix, number, b"")
+            })
+        };
+        let delete = |from, to| {
+            Request::DeleteRange(DeleteRangeRequest {
+                key: key(from),
+                range_end: key(to),
+                prev_kv: false,
+            })
+        };
+        store.apply([Request::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 100 })]);
+        store.apply((0..2 * KEYS).map(attach));
+
+        // The first deletion fills the overlay, and the third covers the second.
+        for request in [
+            delete(0, 600),
+            delete(700, 710),
+            delete(650, KEYS),
+            attach(705),
+        ] {
+            store.execute(request);
+        }
+        let remaining: Vec<_> = (600..650)
+            .chain([705])
+            .chain(KEYS..2 * KEYS)
+            .map(key)
+            .collect();
+        assert!(store.applier.lease_keys(LeaseId(1)).unwrap() == remaining);
+        verify(engine, &mut |_| Ok(())).unwrap();
+
+        let revoke = Command {
+            request: Some(Request::LeaseRevoke(LeaseRevokeCommand {
+                id: 1,
+                expired_in_term: 0,
+            })),
+            ..Command::default()
+        };
+        let response = store.applier.execute(&revoke, Term(1)).unwrap();
+        let Ok(CommandResponse::LeaseRevoke(_, revoked)) = response else {
+            panic!("{response:?}");
+        };
+        assert_eq!(revoked.count, remaining.len());
+        assert!(revoked.first == remaining[..100] && revoked.last == key(2 * KEYS - 1));
+
+        let grant = Request::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 100 });
+        store.apply([grant, attach(1500)]);
+        assert!(store.reader.lease_keys(LeaseId(1)).unwrap() == [key(1500)]);
+        assert_eq!(verify(engine, &mut |_| Ok(())).unwrap().attached_keys, 1);
+    });
 }
 
 #[test]
@@ -1070,6 +1346,22 @@ fn a_step_of_a_compaction_holds_few_long_keys() {
         while step() {}
         let deletions = store.reader.scan_rows(Table::DeletedKeys, b"").unwrap();
         assert_eq!(deletions.len(), 0);
+    });
+}
+
+#[test]
+fn a_step_of_a_compaction_scans_few_large_values() {
+    on_both_engines(|engine, mut store| {
+        store.put_all("key", 0..20, &vec![0; 1 << 20]);
+        store.apply([Request::Compaction(CompactionRequest {
+            revision: store.reader.revision(),
+            physical: false,
+        })]);
+
+        let step = || store.reader.collect_garbage_step(1000).unwrap();
+        let (has_more, cost) = engine.measure(step);
+        assert!(has_more && cost.record_bytes < 18 << 20, "{cost:?}");
+        assert!(!step());
     });
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use metastore_proto::RequestError;
 use metastore_revision_model::{
-    KeyRange, LatestRow, RecordError, Revision, RevisionRecord, prefix_end,
+    KeyRange, LatestRow, RecordError, RecordRef, Revision, RevisionRecord, prefix_end,
 };
 
 /// The auxiliary tables: all but `latest` (each live key's newest version) and `revisions` (one
@@ -158,6 +158,8 @@ pub struct WriteBatch {
     pub put_revisions: Vec<(Revision, bool, RevisionRecord)>,
     /// Records to delete from `revisions`.
     pub delete_revisions: Vec<Revision>,
+    /// Ranges to delete from the auxiliary tables.
+    pub delete_ranges: Vec<DeletedRange>,
     /// Rows of the auxiliary tables; `None` deletes the row.
     pub rows: Vec<(Table, Bytes, Option<Bytes>)>,
 }
@@ -168,8 +170,22 @@ impl WriteBatch {
         self.latest.is_empty()
             && self.put_revisions.is_empty()
             && self.delete_revisions.is_empty()
+            && self.delete_ranges.is_empty()
             && self.rows.is_empty()
     }
+}
+
+/// The deletion of the rows of an auxiliary table in `first..=last`, which must not be empty.
+#[derive(Clone, Debug)]
+pub struct DeletedRange {
+    /// The table.
+    pub table: Table,
+    /// The first row key.
+    pub first: Bytes,
+    /// The last row key.
+    pub last: Bytes,
+    /// About how many rows the range has. An engine can use this to plan its compactions.
+    pub rows: u64,
 }
 
 /// Sizes of the database.
@@ -191,6 +207,8 @@ pub type Row = (Bytes, Bytes);
 pub type LatestVisitor<'a> = dyn FnMut(&[u8], LatestRow) -> ControlFlow<()> + 'a;
 /// Receives the revision, tombstone flag and record in a scan of `revisions`.
 pub type RevisionVisitor<'a> = dyn FnMut(Revision, bool, RevisionRecord) -> ControlFlow<()> + 'a;
+/// Like [`RevisionVisitor`], for records that are only valid during the call.
+pub type BorrowedVisitor<'a> = dyn FnMut(Revision, bool, RecordRef<'_>) -> ControlFlow<()> + 'a;
 /// Receives the key and value in a scan of an auxiliary table.
 pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
@@ -255,6 +273,22 @@ pub trait ReadView {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError>;
+
+    /// Like [`ReadView::scan_revisions_in`], but an engine need not copy the records.
+    fn scan_borrowed(
+        &self,
+        from: Revision,
+        to: Revision,
+        visit: &mut BorrowedVisitor<'_>,
+    ) -> Result<(), EngineError> {
+        self.scan_revisions_in(from, to, &mut |revision, tombstone, record| {
+            let record = RecordRef {
+                previous: record.previous,
+                key_value: &record.key_value.0,
+            };
+            visit(revision, tombstone, record)
+        })
+    }
 
     /// Reads several records, in the order of `revisions`. The default scans for each of them.
     fn multi_get_revisions(
@@ -351,6 +385,17 @@ pub trait Engine: Send + Sync + 'static {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError>;
+
+    /// Visits the history records in `from..=to`, descending. This is only a shortcut past
+    /// [`Engine::seek_rows`], so an engine may stop early. The default visits nothing.
+    fn scan_revisions_backward(
+        &self,
+        _from: Revision,
+        _to: Revision,
+        _visit: &mut RevisionVisitor<'_>,
+    ) -> Result<(), EngineError> {
+        Ok(())
+    }
 
     /// Reads a row of an auxiliary table.
     fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError>;

@@ -6,6 +6,7 @@
 //! random commands.
 
 mod check_engine;
+mod check_lists;
 mod random_commands;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,7 @@ pub use check_engine::{
     check_engine, check_historical_reads, check_key_count_rebuild, check_read_before_publication,
     execute,
 };
+pub use check_lists::check_historical_lists;
 pub use random_commands::{KeyDistribution, RandomCommands};
 
 /// One change of one key.
@@ -163,7 +165,11 @@ impl ReferenceModel {
                     return Err(EtcdError::LeaseNotFound);
                 }
                 let keys = self.lease_keys(revoke.id);
-                let revoked = RevokedKeys::new(&keys);
+                let revoked = RevokedKeys {
+                    count: keys.len(),
+                    first: keys.iter().take(100).cloned().collect(),
+                    last: keys.last().cloned().unwrap_or_default(),
+                };
                 for key in keys {
                     self.write(&mut changes, key, None);
                 }
