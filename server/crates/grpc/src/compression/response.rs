@@ -14,9 +14,9 @@ use crate::body::ResponseBody;
 use crate::frame::PREFIX_BYTES;
 use crate::offload;
 
-/// etcd uses level 6. That makes JSON about 25 % smaller than this level does, but takes four to
-/// seven times the CPU time.
-const LEVEL: Compression = Compression::fast();
+/// etcd uses level 6. That makes JSON about 10 % smaller than this level does, but takes twice the
+/// CPU time. Level 1 would make data that does not compress larger.
+const LEVEL: Compression = Compression::new(2);
 
 /// The frames of `body`, with its messages of at most `bytes_max` compressed.
 ///
