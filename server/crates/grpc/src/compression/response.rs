@@ -17,6 +17,10 @@ use crate::offload;
 /// etcd uses level 6. That makes JSON about 10 % smaller than this level does, but takes twice the
 /// CPU time. Level 1 would make data that does not compress larger.
 const LEVEL: Compression = Compression::new(2);
+/// How much of a large message is handed to another thread at a time.
+const BATCH_BYTES: usize = 256 << 10;
+
+type Encoder = GzEncoder<Vec<u8>>;
 
 /// The frames of `body`, with its messages of at most `bytes_max` compressed.
 ///
@@ -38,19 +42,24 @@ pub(super) fn compress(
                 continue;
             }
 
-            // The pieces are not copied, because many watches may share them.
-            let mut pieces = Vec::new();
-            while let Some(piece) = reader.next_piece().await? {
-                pieces.push(piece);
+            // No piece is kept: a watch's next piece may have to wait until the last one is dropped.
+            let mut encoder = GzEncoder::new(vec![COMPRESSED_FLAG; PREFIX_BYTES], LEVEL);
+            let mut batch = Vec::with_capacity(bytes.min(BATCH_BYTES));
+            loop {
+                let piece = reader.next_piece().await?;
+                let is_end = piece.is_none();
+                batch.extend_from_slice(&piece.unwrap_or_default());
+                if is_end || batch.len() >= BATCH_BYTES {
+                    (encoder, batch) = deflate(encoder, batch).await?;
+                }
+                if is_end {
+                    break;
+                }
             }
             if reader.is_truncated() {
                 break;
             }
-
-            // The reader's body holds the reservation for the message.
-            let message;
-            (message, reader) = offload::run(bytes, move || (gzip(pieces), reader)).await;
-            yield Frame::data(message?);
+            yield Frame::data(frame(encoder)?);
         }
 
         if let Some(trailers) = reader.into_trailers() {
@@ -59,13 +68,18 @@ pub(super) fn compress(
     }
 }
 
-/// Compresses and frames the message that consists of `pieces`.
-fn gzip(pieces: Vec<Bytes>) -> io::Result<Bytes> {
-    let mut encoder = GzEncoder::new(vec![COMPRESSED_FLAG; PREFIX_BYTES], LEVEL);
-    for piece in pieces {
-        encoder.write_all(&piece)?;
-    }
+/// Compresses a batch. Returns the encoder, and the emptied buffer.
+async fn deflate(mut encoder: Encoder, mut batch: Vec<u8>) -> io::Result<(Encoder, Vec<u8>)> {
+    let work = offload::run(batch.len(), move || {
+        encoder.write_all(&batch)?;
+        batch.clear();
+        Ok((encoder, batch))
+    });
+    work.await
+}
 
+/// Ends the compressed message, and fills in its prefix.
+fn frame(encoder: Encoder) -> io::Result<Bytes> {
     let mut framed = encoder.finish()?;
     let length = u32::try_from(framed.len() - PREFIX_BYTES).map_err(io::Error::other)?;
     framed[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
@@ -102,6 +116,19 @@ mod tests {
         let received = Requests::new(StreamBody::new(frames), usize::MAX);
         let received: Vec<Bytes> = received.try_collect().await.unwrap();
         assert!(received == messages);
+    }
+
+    #[tokio::test]
+    async fn no_piece_is_kept_while_the_next_one_is_produced() {
+        let message = framed(&vec![7; 600_000]);
+        let mut last = Bytes::new();
+        let chunks = (0..message.len()).step_by(10_000).map(move |start| {
+            assert!(last.is_empty() || last.is_unique());
+            last = Bytes::copy_from_slice(&message[start..message.len().min(start + 10_000)]);
+            last.clone()
+        });
+        let frames = compress(ResponseBody::from_chunks(chunks), usize::MAX);
+        assert_eq!(frames.count().await, 2);
     }
 
     #[tokio::test]
