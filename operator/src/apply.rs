@@ -432,7 +432,7 @@ impl Applier<'_> {
         let job = store_check_job(
             self.cluster,
             &store.job_name,
-            (name, &store.spec),
+            (&store.spec, store.is_recovery_source),
             id,
             lineage,
         );

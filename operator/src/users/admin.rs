@@ -40,6 +40,8 @@ pub(super) struct AdminSession<'a> {
     admin: UserAdmin<'a>,
     secrets: &'a UserSecrets<'a>,
     record: ManagedUsers,
+    /// Whether the cluster began with a restore. `bootstrap.restore` may have been added later.
+    was_restored: bool,
     /// The metadata of the identity ConfigMap that `record` is from. `None` if it is missing.
     identity: Option<ObjectMeta>,
     /// The roles with [`GENERATED_ROLE_PREFIX`]. `None` until the roles have been listed.
@@ -70,14 +72,15 @@ impl<'a> AdminSession<'a> {
         let maps: Api<ConfigMap> = context.api(cluster.namespace);
         let identity = maps.get_opt(&names::identity(cluster.name)).await?;
         let persisted = identity.as_ref().map(persisted_state::read).transpose()?;
-        let record = persisted.unwrap_or_default().managed_users;
+        let persisted = persisted.unwrap_or_default();
 
         Ok(Self {
             context,
             cluster,
             admin,
             secrets,
-            record: record.for_cluster(cluster.uid),
+            record: persisted.managed_users.for_cluster(cluster.uid),
+            was_restored: persisted.restored_from.is_some_and(|it| !it.is_empty()),
             identity: identity.map(|map| map.metadata),
             generated_roles: None,
             is_member_available: true,
@@ -348,7 +351,7 @@ impl<'a> AdminSession<'a> {
     /// the password from that Secret, so they lose nothing. Returns whether that is the case.
     async fn reclaim_recovered_user(&mut self, user: &MetaStoreUser) -> anyhow::Result<bool> {
         let name = user.login_name();
-        let is_recovered = self.cluster.spec.bootstrap.restore.is_some()
+        let is_recovered = self.was_restored
             && user.spec.authentication == Authentication::Password
             && self.is_marked_generated(&name)
             && !self.record.may_generate_password(&name);

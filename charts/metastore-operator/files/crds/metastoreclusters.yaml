@@ -6625,9 +6625,9 @@ spec:
           rule: "!has(self.spec.tls.client.mode) || self.spec.tls.client.mode == 'Permissive' || (has(oldSelf.spec.tls.client.mode) && oldSelf.spec.tls.client.mode == self.spec.tls.client.mode) || (has(oldSelf.status) && has(oldSelf.status.access) ? oldSelf.status.access.clientTLSMode in [self.spec.tls.client.mode, 'Permissive'] : (!has(oldSelf.spec.tls.client.mode) || oldSelf.spec.tls.client.mode in [self.spec.tls.client.mode, 'Permissive']))"
         - fieldPath: .spec.bootstrap
           message: >-
-            latestOrEmpty can replace a restore only once it has finished, and a mirror
+            latestOrEmpty can be added only once the cluster has started, and to a mirror
             only after its cutover
-          rule: "!(has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.latestOrEmpty)) || (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.latestOrEmpty)) || has(oldSelf.spec.bootstrap.new) || (has(oldSelf.status) && has(oldSelf.status.clusterID) && (!has(oldSelf.spec.bootstrap.mirror) || (has(oldSelf.status.mirror) && oldSelf.status.mirror.phase == 'Authoritative')))"
+          rule: "!(has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.latestOrEmpty)) || (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.latestOrEmpty)) || (has(oldSelf.status) && has(oldSelf.status.clusterID) && (!has(oldSelf.spec.bootstrap.mirror) || (has(oldSelf.status.mirror) && oldSelf.status.mirror.phase == 'Authoritative')))"
     served: true
     storage: true
     subresources:

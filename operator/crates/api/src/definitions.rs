@@ -92,21 +92,20 @@ fn client_tls_transition() -> ValidationRule {
     }
 }
 
-/// The rule against replacing a restore or a live migration that is still in progress.
+/// The rule against replacing a first start or a live migration that is still in progress.
 fn bootstrap_transition() -> ValidationRule {
     let has_latest = |object: &str| {
         let restore = format!("{object}.spec.bootstrap.restore");
         format!("(has({restore}) && has({restore}.latestOrEmpty))")
     };
     let rule = format!(
-        "!{} || {} || has(oldSelf.spec.bootstrap.new) || \
-         (has(oldSelf.status) && has(oldSelf.status.clusterID) && \
+        "!{} || {} || (has(oldSelf.status) && has(oldSelf.status.clusterID) && \
          (!has(oldSelf.spec.bootstrap.mirror) || \
          (has(oldSelf.status.mirror) && oldSelf.status.mirror.phase == 'Authoritative')))",
         has_latest("self"),
         has_latest("oldSelf"),
     );
-    let message = "latestOrEmpty can replace a restore only once it has finished, and a mirror \
+    let message = "latestOrEmpty can be added only once the cluster has started, and to a mirror \
                    only after its cutover";
     ValidationRule {
         rule,

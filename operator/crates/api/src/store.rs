@@ -75,13 +75,12 @@ impl BackupStore {
         Some(&s3.or(gcs).or(azure)?.as_ref()?.name)
     }
 
-    /// Whether two stores differ in nothing but their credentials, and so have the same files.
+    /// Whether two stores differ in nothing but their credentials and CAs, and so have the same files.
     pub fn has_same_files(&self, other: &Self) -> bool {
         let [ours, theirs] = [self.clone(), other.clone()].map(|mut store| {
-            store
-                .s3
-                .iter_mut()
-                .for_each(|it| it.credentials_secret_ref = None);
+            if let Some(s3) = &mut store.s3 {
+                (s3.credentials_secret_ref, s3.ca_secret_ref) = (None, None);
+            }
             store
                 .gcs
                 .iter_mut()

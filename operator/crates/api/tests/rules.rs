@@ -380,7 +380,7 @@ fn structure_cases() -> Vec<Case> {
         ),
         transition_case(
             CLUSTER,
-            "latestOrEmpty can replace a restore only",
+            "latestOrEmpty can be added only",
             json!({"bootstrap": {"restore": restore}}),
             json!({"bootstrap": {"restore": restore}}),
             json!({"bootstrap": {"restore": {"latestOrEmpty": {"storeRef": a}}}}),
@@ -877,7 +877,8 @@ fn a_running_cluster_can_be_prepared_for_a_recovery() {
     let mirror = json!({"mirror": {"endpoints": ["etcd:2379"]}});
     let phase = |phase: &str| json!({"clusterID": "1", "mirror": {"phase": phase}});
     for (bootstrap, status, is_allowed) in [
-        (&json!({"new": {}}), json!({}), true),
+        (&json!({"new": {}}), json!({}), false),
+        (&json!({"new": {}}), json!({"clusterID": "1"}), true),
         (&backup, json!({}), false),
         (&backup, json!({"clusterID": "1"}), true),
         (&mirror, json!({"clusterID": "1"}), false),

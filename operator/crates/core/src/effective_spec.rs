@@ -173,6 +173,11 @@ impl EffectiveSpec {
             history: self.spec.history.clone(),
             ..rollback_spec
         };
+        if self.spec.bootstrap.latest_or_empty().is_some()
+            && rollback_spec.bootstrap.mirror.is_none()
+        {
+            rollback_spec.bootstrap = self.spec.bootstrap.clone();
+        }
         rollback_spec.storage.retain = self.spec.storage.retain.clone();
 
         // A scale-out can finish without a good spec being recorded, while a restart waits for the

@@ -859,7 +859,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
 }
 
 fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDraft {
-    if let Some((reason, message)) = store_check::health_problem(context, &status.stores) {
+    if let Some((reason, message)) = store_check::health_problem(&status.stores) {
         return false_condition(reason, message);
     }
     let history = status.history.as_ref();
@@ -888,6 +888,9 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
     }
     if let Some((reason, message)) = &backups.schedule_problem {
         return false_condition(reason, message.clone());
+    }
+    if let Some(message) = store_check::other_recovery_store(context) {
+        return false_condition(reasons::OTHER_RECOVERY_STORE, message);
     }
 
     let is_late = |due: Timestamp| context.has_elapsed(due, BACKUP_GRACE);

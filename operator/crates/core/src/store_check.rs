@@ -82,15 +82,23 @@ fn result(context: &Context<'_>, store: &StoreObservation) -> StoreCheck {
     check
 }
 
-/// Returns a message if `latestOrEmpty` would not look where the cluster's newest data goes: to the
-/// archive if there is one, and otherwise to the stores of the schedules.
-fn other_recovery_store(context: &Context<'_>) -> Option<String> {
+/// Returns a message if `latestOrEmpty` would not look where the newest data goes that outlives the
+/// namespace: to the archive if that is in a bucket, and otherwise to the stores of the schedules.
+pub(crate) fn other_recovery_store(context: &Context<'_>) -> Option<String> {
     let source = &context.spec.bootstrap.latest_or_empty()?.store_ref.name;
-    let archive = context.spec.history.as_ref().map(|it| &it.store_ref.name);
-    let stores = context.observed.stores.iter();
-    let mut newest = stores.filter(|store| archive.is_none_or(|name| *name == store.name));
-    let name = &newest.clone().next()?.name;
-    (!newest.any(|store| store.is_recovery_source)).then(|| {
+    let history = context.spec.history.as_ref();
+    let is_archive = |name: &String| history.is_some_and(|it| it.store_ref.name == *name);
+    let rank = |store: &StoreObservation| {
+        let is_bucket = store.spec.pvc.is_none();
+        (
+            is_bucket,
+            is_bucket && is_archive(&store.name),
+            store.is_recovery_source,
+        )
+    };
+    let best = context.observed.stores.iter().max_by_key(|it| rank(it))?;
+    let name = &best.name;
+    (!best.is_recovery_source).then(|| {
         format!(
             "a recovery would read the backup store {source}, but the newest data goes to {name}: \
              set spec.bootstrap.restore.latestOrEmpty.storeRef.name to {name}"
@@ -100,13 +108,7 @@ fn other_recovery_store(context: &Context<'_>) -> Option<String> {
 
 /// Returns the reason and message for the BackupHealthy condition, or `None` if no store has a
 /// problem.
-pub(crate) fn health_problem<'a>(
-    context: &Context<'_>,
-    checks: &'a [StoreCheck],
-) -> Option<(&'a str, String)> {
-    if let Some(message) = other_recovery_store(context) {
-        return Some((reasons::OTHER_RECOVERY_STORE, message));
-    }
+pub(crate) fn health_problem(checks: &[StoreCheck]) -> Option<(&str, String)> {
     checks.iter().find_map(|check| {
         let StoreProblem { reason, message } = check.problem.as_ref()?;
         let message = format!("the backup store {}: {message}", check.name);

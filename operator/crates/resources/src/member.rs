@@ -57,8 +57,14 @@ impl SeedRestore {
     /// Changes with the settings that can be corrected while a restore fails, which the member's
     /// template hash does not cover.
     pub fn store_hash(&self) -> String {
-        let RestoreSource { store, line, .. } = &self.source;
-        short_hash(&json!([store, line, self.bump_revision]).to_string())
+        let RestoreSource {
+            store,
+            line,
+            artifact,
+            ..
+        } = &self.source;
+        let directory = artifact.as_ref().filter(|_| self.is_latest_or_empty);
+        short_hash(&json!([store, line, directory, self.bump_revision]).to_string())
     }
 }
 

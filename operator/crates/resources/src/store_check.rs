@@ -22,12 +22,12 @@ pub fn store_secrets(store: &BackupStore) -> impl Iterator<Item = &str> {
         .flatten()
 }
 
-/// Builds the Job with this name for a store and its name. `lineage` is the record of the restore
+/// Builds the Job with this name for a store, which `latestOrEmpty` may restore from. `lineage` is the record of the restore
 /// that created the cluster with this ID, if any.
 pub fn store_check_job(
     cluster: &Cluster<'_>,
     name: &str,
-    (store_name, store): (&str, &BackupStore),
+    (store, is_recovery_source): (&BackupStore, bool),
     cluster_id: u64,
     lineage: Option<&Value>,
 ) -> Job {
@@ -41,7 +41,7 @@ pub fn store_check_job(
     access.settings["clusterId"] = json!(format!("{cluster_id:x}"));
     access.settings["origin"] = json!({"lineage": lineage});
     let latest = cluster.spec.bootstrap.latest_or_empty();
-    if let Some(latest) = latest.filter(|latest| latest.store_ref.name == store_name) {
+    if let Some(latest) = latest.filter(|_| is_recovery_source) {
         access.settings["latestOrEmpty"] = json!(true);
         access.settings["artifact"] = json!(latest.cluster.as_ref().unwrap_or(&directory));
         access.settings["line"] = json!(latest.line);

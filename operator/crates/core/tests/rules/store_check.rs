@@ -88,4 +88,9 @@ fn a_recovery_must_read_the_store_that_gets_the_newest_data() {
     assert_eq!(fixture.pass(0, passed()).1, "OtherRecoveryStore");
     fixture.spec.history = serde_json::from_value(store("old")).unwrap();
     assert_eq!(fixture.pass(0, passed()).1, "NotVerified");
+
+    // An archive on a PVC is lost with the namespace.
+    fixture.spec.history = serde_json::from_value(store("s")).unwrap();
+    fixture.observed.stores[0].spec.pvc = Some(Default::default());
+    assert_eq!(fixture.pass(0, passed()).1, "NotVerified");
 }

@@ -110,7 +110,7 @@ async fn adoption_waits_for_the_password() {
 
 #[tokio::test]
 async fn a_recovery_replaces_a_lost_password_only_if_this_cluster_had_generated_it() {
-    for case in ["generated", "chosen", "edited", "renamed"] {
+    for case in ["generated", "chosen", "edited", "renamed", "standby"] {
         let mut fixture = Fixture::new().await;
         if case == "chosen" {
             fixture.choose_password("orders", "chosen");
@@ -137,6 +137,11 @@ async fn a_recovery_replaces_a_lost_password_only_if_this_cluster_had_generated_
         let bootstrap = json!({"restore": {"latestOrEmpty": {"storeRef": {"name": "s"}}}});
         fixture.spec.bootstrap = serde_json::from_value(bootstrap).unwrap();
         fixture.reset_identity();
+        if case != "standby" {
+            fixture.edit_object(IDENTITY, |it| {
+                it["data"]["restoredFrom"] = json!("n/secure")
+            });
+        }
         fixture.remove(SECRET);
         fixture.add_user("orders", json!({}));
         fixture.sync().await;
