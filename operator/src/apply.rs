@@ -3,6 +3,7 @@
 mod members;
 mod removal;
 mod tasks;
+mod users;
 
 use anyhow::{anyhow, bail};
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -28,12 +29,8 @@ use crate::observe::{
     ClusterView, DEFRAGMENTED_ANNOTATION, FINALIZER, desired_objects, is_foreign_claim,
     missing_passwords, obsolete_display_name, obsolete_objects,
 };
-use crate::random::random_string;
-use crate::{certificates, persisted_state, users};
-
-/// Length of a generated password. 32 characters from an alphabet of 27 give more than 128 bits of
-/// entropy.
-pub(crate) const PASSWORD_LENGTH: usize = 32;
+use crate::random::{PASSWORD_LENGTH, random_string};
+use crate::{certificates, persisted_state};
 
 /// The merge patch that sets one key of a Secret.
 fn secret_patch(key: &str, text: &str) -> Secret {
@@ -225,7 +222,7 @@ impl Applier<'_> {
     async fn sign_certificates(&self) -> anyhow::Result<()> {
         let observed = &self.observed.observation.certificates;
         let client = &self.context.client;
-        let sync_users = Box::pin(users::sync(self));
+        let sync_users = Box::pin(self.sync_users());
         certificates::write(client, self.cluster, observed, sync_users, self.now).await
     }
 

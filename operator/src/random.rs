@@ -4,6 +4,9 @@
 pub(crate) const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// Length of the random suffix in a member's name.
 pub(crate) const NAME_SUFFIX_LENGTH: usize = 5;
+/// Length of a generated password. 32 characters from an alphabet of 27 give more than 128 bits of
+/// entropy.
+pub(crate) const PASSWORD_LENGTH: usize = 32;
 
 pub(crate) fn random_string(length: usize) -> String {
     (0..length)

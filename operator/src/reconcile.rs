@@ -28,7 +28,6 @@ use crate::kubernetes::{
     format_error_chain, is_denied, is_rejection, uid_of, write_status, write_status_if_unchanged,
 };
 use crate::observe::{Children, ClusterView, observe};
-use crate::users;
 
 /// Requeue interval while a long-running request to a member is in flight.
 const IN_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -275,7 +274,7 @@ async fn act_and_report(
     // revocation of a user's access.
     let is_waiting = matches!(decision.action, Action::Wait(_));
     if is_waiting || !matches!(outcome, Ok(Progress::Done)) {
-        users::sync(applier).await;
+        applier.sync_users().await;
     }
     written.transpose()?;
 

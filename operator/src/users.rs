@@ -16,12 +16,10 @@ use kube::{Client, ResourceExt};
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{AppliedPassword, Authentication, MetaStoreCluster, MetaStoreUser};
 use metastore_operator_core::{
-    ManagedUsers, may_change_users, user_name_error, user_needs_attention, user_status,
-    user_wait_reason,
+    ManagedUsers, user_name_error, user_needs_attention, user_status, user_wait_reason,
 };
 use metastore_operator_resources::Cluster;
 
-use crate::apply::Applier;
 use crate::cached_pass::reconcile_if_needed;
 use crate::context::Context;
 use crate::controller;
@@ -112,43 +110,6 @@ async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result
     };
     let outcome = Err(rejection(reason, message));
     update_status(context, user, None, &outcome, Timestamp::now()).await
-}
-
-/// Syncs a cluster's users, if this replica is the leader. Returns why a user's Secret may be out
-/// of date, if one is.
-pub(crate) async fn sync(applier: &Applier<'_>) -> Option<String> {
-    let cluster = applier.cluster;
-    let observed = &applier.observed.observation;
-    if !cluster.spec.auth.is_enabled() || observed.is_deleting {
-        return None;
-    }
-    if !applier.context.leadership.is_held() {
-        return Some("this operator replica is no longer the leader".to_owned());
-    }
-    let id = observed
-        .persisted
-        .as_ref()
-        .and_then(|persisted| persisted.cluster_id);
-    let id = format!("{:x}", id.unwrap_or(0));
-    let admin = match applier.leader() {
-        Ok(client) if may_change_users(cluster.spec, observed) => Some(UserAdmin {
-            client,
-            cluster_id: &id,
-        }),
-        _ => None,
-    };
-    let uses_tls = observed.service_uses_tls(cluster.spec);
-    let outcome = sync_users(applier.context, cluster, uses_tls, admin, applier.now).await;
-    outcome.unwrap_or_else(|error| {
-        let error = format!("{error:#}");
-        tracing::warn!(
-            namespace = cluster.namespace,
-            cluster = cluster.name,
-            error,
-            "failed to sync users"
-        );
-        Some(error)
-    })
 }
 
 /// Makes a cluster's etcd users match its MetaStoreUser resources, and deletes each user that it

@@ -158,7 +158,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "history",
-        "proto disk revision-model network etcd-format object-stores lineage client",
+        "proto disk cli revision-model network etcd-format object-stores lineage client",
     ),
     // The operator uses the server only through its API.
     ("operator-api", ""),
@@ -166,8 +166,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("operator-resources", "operator-api"),
     (
         "operator",
-        "proto disk revision-model certificates object-stores lineage operator-api operator-core operator-resources \
-         network client ui-proxy",
+        "proto disk cli revision-model certificates object-stores lineage operator-api operator-core \
+         operator-resources network client ui-proxy",
     ),
     ("mutations", ""),
 ];

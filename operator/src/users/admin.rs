@@ -20,13 +20,12 @@ use metastore_revision_model::prefix_end;
 
 use super::secrets::{UserSecrets, has_edited_password};
 use super::{UserAdmin, applied_password, rejection};
-use crate::apply::PASSWORD_LENGTH;
 use crate::context::Context;
 use crate::events::publish;
 use crate::kubernetes::{format_error_chain, merge, secret_string, uid_of};
 use crate::member_client::{CallError, MemberClient};
 use crate::persisted_state::{self, MANAGED_USERS_KEY};
-use crate::random::random_string;
+use crate::random::{PASSWORD_LENGTH, random_string};
 
 /// Prefix of the empty role `PREFIX/NAMESPACE/CLUSTER/USER`, which says that the operator has
 /// generated the user's password for that cluster. It is part of the data, and so survives the loss

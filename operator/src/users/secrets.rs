@@ -15,7 +15,6 @@ use metastore_operator_resources::{Cluster, annotate, string_map, user_certifica
 use tokio::sync::OnceCell;
 
 use super::rejection;
-use crate::apply::PASSWORD_LENGTH;
 use crate::certificates::{
     IssuedCertificate, is_from_cert_manager, issue_for_user, read_ca, read_trust, reissue_if_older,
     secret_object, verify_client,
@@ -26,7 +25,7 @@ use crate::kubernetes::{
     ObjectState, apply, delete, ignore_not_found, is_managed, merge, merge_metadata, object_state,
     patch_with_deletions, secret_string, short_hash, uid_of, with_applied_hash,
 };
-use crate::random::random_string;
+use crate::random::{PASSWORD_LENGTH, random_string};
 
 const TLS_KEYS: [&str; 3] = ["ca.crt", "tls.crt", "tls.key"];
 

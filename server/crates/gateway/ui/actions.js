@@ -51,8 +51,8 @@ async function checkWritable() {
  */
 export async function perform(title, work, { onProgress, isRead = false, afterFailure } = {}) {
   if (isRunning(title)) throw new Error(`${title}: this is still in progress.`);
-  // The user has seen these outcomes, unless a dialog has covered them. An unknown one stays, because
-  // it still needs to be checked.
+  // The user has seen these outcomes, unless a dialog has covered them. An unknown one stays,
+  // because it still needs to be checked.
   dismiss(({ state, isCovered }) => state === "done" || (state === "failed" && !isCovered));
   for (const earlier of actions) earlier.isCovered = false;
   const ownDialog = openDialog();

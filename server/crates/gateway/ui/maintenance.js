@@ -71,7 +71,7 @@ async function defragment(members, report) {
 async function removeMember({ id, name }) {
   requestedRemovals.add(id);
   await send("cluster/member/remove", { ID: decimalId(id) }).catch((error) => {
-    // A browser repeats a request whose connection closes, so the first attempt may have removed it.
+    // A browser repeats a request whose connection closes, and the first attempt may have worked.
     if (error.reason?.includes("member not found")) return;
     if (!error.isOutcomeUnknown) requestedRemovals.delete(id);
     throw Object.assign(error, { message: `${name}: ${error.message}` });

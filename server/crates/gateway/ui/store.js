@@ -111,7 +111,7 @@ export async function compareAndSwap(key, expected, bytes, report) {
       { compare, success: [operation], failure: [{ request_range: { key: encodedKey } }] },
       AbortSignal.timeout(WRITE_TIMEOUT_MILLISECONDS),
     );
-    // A browser repeats a request whose connection closes, and the first attempt may have succeeded.
+    // A browser repeats a request whose connection closes, and the first attempt may have worked.
     if (succeeded || isInEffect(toVersion(responses[0].response_range.kvs?.[0]) ?? MISSING)) return;
     throw new CallError(412, `${conflict} Nothing was written.`);
   } catch (error) {
