@@ -118,8 +118,16 @@ async fn the_archivers_memory_does_not_grow_with_the_deleted_keys() {
         setup.wait_for_archive(setup.revision().await).await;
         let before = archiver.peak_memory_bytes();
 
-        setup.delete_prefix("k/").await;
-        let revision = setup.put("after", "").await;
+        // In a debug build, the deletion can outlast the request timeout. It is applied anyway.
+        let deletion = pb::DeleteRangeRequest {
+            key: "k/".into(),
+            range_end: "k0".into(),
+            ..Default::default()
+        };
+        let _ = setup.client.kv.clone().delete_range(deletion).await;
+        let put = || setup.client.put("after", "");
+        let revision = support::retry("a put follows the deletion", TIMEOUT, put).await;
+        assert_eq!(setup.keys("k/").await, Keys::new());
         wait_until("the deletion is archived", || {
             archiver.status()["revision"] == revision
         })
